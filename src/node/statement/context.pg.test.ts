@@ -450,6 +450,11 @@ test('a query is not provably read-only if its planning evaluates a user functio
     'create index on % (f(f(abs(1)), v))': false,
     'create statistics on (v + f(1)) from %': false,
     'alter table % add check (v > f(1))': false,
+    'create table child () inherits (%); create index on child ((v + f(1)))': false,
+    [`create function g(int) returns int immutable language sql as 'select $1 + public.F(1)'; create index on % (g(v))`]: false,
+    'create function h(int) returns int immutable return $1 + f(1); create index on % (h(v))': false,
+    'create function i(int, int = f()) returns int immutable return $1; create index on % (i(v))': false,
+    'create function j(int) returns int immutable return abs($1); create index on % (j(v))': true,
     'create index on % (f(abs(v)))': true,
     'create index on % (f(1, v)) where v > abs(1)': true,
   }

@@ -23,9 +23,16 @@ export const isDerivedType = (oid: string): string => `(${oid} >= ${firstUnpinne
   SELECT FROM ${rowOf('pg_type', oid)} derived LEFT JOIN ${rowOf('pg_type', 'derived.typelem')} element ON true
    WHERE derived.typtype NOT IN ('b', 'e') OR element.typtype NOT IN ('b', 'e')))`
 
+/** The fixed OIDs in pg_language. */
+const languages = { internal: 12, c: 13, sql: 14 } as const
+
+const isImmutableCode = (routine: string): string => `${routine}.oid >= 16384 AND ${routine}.provolatile = 'i'
+  AND ${routine}.prolang NOT IN (${languages.internal}, ${languages.c})`
+
 /**
  * Selects the tables for which planning a query runs user code. The planner evaluates immutable calls without a column
  * among their arguments. In a stored expression, the arguments end at `) :location` or `<> :location`.
+ * It also expands argument defaults and SQL functions, so any mention of such code in those counts as a call.
  */
 const foldingTablesSql = (which: RelationFilter): string => `
   SELECT e.relation FROM (
@@ -34,14 +41,20 @@ const foldingTablesSql = (which: RelationFilter): string => `
     UNION ALL SELECT stxrelid, stxexprs::text FROM pg_catalog.pg_statistic_ext WHERE ${which('stxrelid')}
     UNION ALL SELECT partrelid, partexprs::text FROM pg_catalog.pg_partitioned_table WHERE ${which('partrelid')}
     ) e (relation, tree),
-    pg_catalog.regexp_matches(pg_catalog.replace(e.tree, '{VAR ', '|'), 'funcid (\\d+) (?=[^|]*[)>] :location)', 'g') m,
-    ${rowOf('pg_proc', 'm[1]::oid')} p, ${rowOf('pg_language', 'p.prolang')} l
-  WHERE p.oid >= 16384 AND p.provolatile = 'i' AND l.lanname NOT IN ('c', 'internal')`
+    pg_catalog.regexp_matches(e.tree, 'funcid (\\d+) ', 'g') m, ${rowOf('pg_proc', 'm[1]::oid')} p
+  WHERE CASE WHEN p.oid < 16384 THEN false
+    WHEN ${isImmutableCode('p')}
+      AND pg_catalog.replace(e.tree, '{VAR ', '|') ~ ('funcid ' || m[1] || ' [^|]*[)>] :location') THEN true
+    ELSE EXISTS (SELECT FROM pg_catalog.pg_proc g WHERE ${isImmutableCode('g')} AND g.oid <> p.oid
+      AND g.pronamespace IS DISTINCT FROM pg_catalog.to_regnamespace('allwrite')
+      AND (pg_catalog.strpos(pg_catalog.concat(p.proargdefaults, p.prosqlbody), 'funcid ' || g.oid || ' ') > 0
+        OR p.prolang = ${languages.sql}
+          AND pg_catalog.strpos(pg_catalog.lower(p.prosrc), pg_catalog.lower(g.proname)) > 0)) END`
 
 /**
  * Returns a query with these columns for each relation: OID, schema, name, whether it is plain to read, whether it is
  * plain to write apart from user functions (if applicable), the relations that are written with it, the name of its array
- * type, the functions and sequences of {@link NamedRelation} as JSON, and its `showsOid`.
+ * type, the functions and sequences of {@link NamedRelation} as JSON, its `showsOid` and its `folds`.
  *
  * Plain to read: a table, materialized view, sequence or TOAST table that is not temporary, without row security and without a foreign table
  * among its partitions or children. Also a view created by initdb, or the agent's replacement for one
@@ -114,12 +127,12 @@ export const relationsSql = (running: string, hasCodedTypes: boolean, which: Rel
          WHEN c.oid < 16384 OR n.nspname = 'pg_catalog' OR n.nspname = 'allwrite' AND c.relname IN ('activity', 'sessions') THEN c.relkind IN ('r', 'v', 't')
          ELSE c.relkind IN ('r', 'p', 'm', 'S', 't') AND NOT c.relrowsecurity
               AND c.oid NOT IN (SELECT l.polrelid FROM pg_catalog.pg_policy l)
-              AND c.oid NOT IN (${foldingTablesSql(which)})
               AND c.oid NOT IN (SELECT a.oid FROM above_foreign a) END)::text AS readable,
     CASE WHEN c.relkind NOT IN ('t', 'S')
          THEN (c.oid >= 16384 AND c.relkind IN ('r', 'p') AND NOT c.relrowsecurity AND c.oid NOT IN (SELECT oid FROM coded))::text END AS writable,
     e.also, a.typname, calls.list AS functions, allocations.list AS sequences,
-    (c.oid IN (SELECT p.relation FROM part p WHERE p.tree LIKE '%:varattno -%'))::text AS shows_oid
+    (c.oid IN (SELECT p.relation FROM part p WHERE p.tree LIKE '%:varattno -%'))::text AS shows_oid,
+    (c.oid IN (${foldingTablesSql(which)}))::text AS folds
   FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
   LEFT JOIN edges e ON e.written = c.oid LEFT JOIN calls ON calls.relation = c.oid LEFT JOIN allocations ON allocations.relation = c.oid
   LEFT JOIN pg_catalog.pg_type t ON t.oid = c.reltype AND c.oid >= 16384 LEFT JOIN pg_catalog.pg_type a ON a.oid = t.typarray
@@ -140,12 +153,23 @@ export interface NamedRelation {
   readonly sequences: readonly (readonly [column: string | null, oid: number])[]
   /** True if one of its expressions, such as a virtual generated column, uses `tableoid`. */
   readonly showsOid: boolean
+  /** True if planning a query of it, or of its parent, may run user code. */
+  readonly folds: boolean
 }
 
-const relationOf = ([oid, schema, name, readable, writable, also, arrayType, functions, sequences, showsOid]: readonly (
-  | string
-  | null
-)[]): NamedRelation => ({
+const relationOf = ([
+  oid,
+  schema,
+  name,
+  readable,
+  writable,
+  also,
+  arrayType,
+  functions,
+  sequences,
+  showsOid,
+  folds,
+]: readonly (string | null)[]): NamedRelation => ({
   oid: Number(oid),
   schema: schema ?? '',
   name: name ?? '',
@@ -156,10 +180,21 @@ const relationOf = ([oid, schema, name, readable, writable, also, arrayType, fun
   functions: JSON.parse(functions ?? '[]') as NamedRelation['functions'],
   sequences: JSON.parse(sequences ?? '[]') as NamedRelation['sequences'],
   showsOid: showsOid === 'true',
+  folds: folds === 'true',
 })
 
 const isOfNode = ({ oid, schema, writable, showsOid }: NamedRelation): boolean =>
   oid < 16_384 || writable === undefined || schema === 'pg_catalog' || schema === 'allwrite' || showsOid
+
+/** Returns true if the relation is plain to read. `also` has more than its children, which errs on the safe side. */
+function isRead(relation: NamedRelation, byOid: ReadonlyMap<number, NamedRelation>): boolean {
+  const reached = new Set([relation])
+  for (const { folds, also } of reached) {
+    if (folds) return false
+    for (const child of also.flatMap((oid) => byOid.get(oid) ?? [])) reached.add(child)
+  }
+  return relation.readable
+}
 
 /** Creates an index of relations by name. A lookup without a schema considers every relation of that name. */
 export function createNamedRelations() {
@@ -207,7 +242,7 @@ export function createNamedRelations() {
       if (bearers.length === 0) return [unused, unused, unused]
       const written = bearers.filter(({ writable }) => writable !== undefined)
       return [
-        bearers.every(({ readable }) => readable),
+        bearers.every((relation) => isRead(relation, byOid)),
         written.every((relation) => isWritten(relation, new Set())),
         !bearers.some(isOfNode),
       ]
@@ -240,11 +275,14 @@ export function createNamedRelations() {
         if (relation.arrayType !== undefined) enter(arrayTypes, relation.arrayType, relation)
       }
       // If no relation has a name any more, the server rejects the statement.
-      return known.every(({ relation, before }) => allowed(relation, true).every((is, i) => is || before[i] === false))
+      return known.every(
+        ({ relation, before }) =>
+          !relation.folds && allowed(relation, true).every((is, i) => is || before[i] === false),
+      )
     },
     isReadable(schema: string | undefined, name: string): boolean {
       const bearers = bearersOf(schema, name)
-      return bearers.length > 0 && bearers.every(({ readable }) => readable)
+      return bearers.length > 0 && bearers.every((relation) => isRead(relation, byOid))
     },
     isWritable(schema: string | undefined, name: string): boolean {
       const bearers = bearersOf(schema, name).filter(({ writable }) => writable !== undefined)
