@@ -43,3 +43,10 @@ test('with spread reads, only a READ ONLY transaction that cannot move may fail'
   assert(!isAccepted(event, { profile, history: 'begin read only\n' }))
   assert(!isAccepted('E 40001 # could not serialize access', { profile, history }))
 })
+
+test('without a fault, only DDL above READ COMMITTED may conflict with a schema change', () => {
+  const event = 'E 40001 # could not serialize access DETAIL: The schema was changed by node n1'
+  const [begin, ddl] = ['begin isolation level repeatable read\n', 'create index on @.t (v)\n']
+  assert(isAccepted(event, { history: begin + ddl }))
+  for (const history of [begin, ddl, ddl + begin]) assert(!isAccepted(event, { history }))
+})

@@ -58,6 +58,16 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
     applies: ({ history }) => /^(begin|start transaction|set transaction) read only/m.test(history),
   },
   {
+    name: 'DDL runs with a snapshot that is older than related DDL',
+    manual: [
+      'sql-reference.md',
+      'Serialization failures on one node',
+      'Above READ COMMITTED, DDL also conflicts with related DDL',
+    ],
+    error: /^E 40001 # .* DETAIL: The schema was changed/,
+    applies: ({ history }) => /(repeatable read|serializable)[^]*^(create|alter|drop) /m.test(history),
+  },
+  {
     name: 'a transaction outlasts a planned move, and conflicts with the new write node',
     manual: [
       'connect.md',
