@@ -5,6 +5,7 @@
  *
  *   npm run build && node bench/everyday-costs.mjs [--rows select,truncate] [--rounds 3] [--nodes 2] [--fsync] [--bars]
  *   ALLWRITE_BASELINE=../other/bin/allwrite node bench/everyday-costs.mjs
+ *   node bench/everyday-costs.mjs --systems plain,no-deferral,allwrite
  *
  * Without --fsync, only the journal syncs. With --bars, the exit code is 1 if a latency ratio is above its bar. The CPU
  * time includes the other nodes' replay, and the timers that fire during a round.
@@ -117,6 +118,7 @@ const rows = {
 const { values: options } = parseArgs({
   options: {
     rows: { type: 'string', default: Object.keys(rows).join() },
+    systems: { type: 'string', default: process.env.ALLWRITE_BASELINE ? 'plain,baseline,allwrite' : 'plain,allwrite' },
     rounds: { type: 'string', default: '3' },
     nodes: { type: 'string', default: '2' },
     fsync: { type: 'boolean', default: false },
@@ -152,9 +154,10 @@ const isBusy = ({ pid }) => {
   }
 }
 
-/** Waits until no process has been busy in three consecutive samples, or for about two seconds. */
+/** Waits until no process has been busy in three consecutive samples, or for two seconds. */
 const untilIdle = async (processes) => {
-  for (let samples = 0, idle = 0; idle < 3 && samples < 1_000; samples++) {
+  const endMs = performance.now() + 2_000
+  for (let idle = 0; idle < 3 && performance.now() < endMs;) {
     idle = processes.some(isBusy) ? 0 : idle + 1
     await delay(2)
   }
@@ -172,7 +175,9 @@ const measure = async ({ client, url, processes }, { count, run }) => {
 }
 
 const printRow = (cells) => console.log(`| ${cells.join(' | ')} |`)
-const names = ['plain', ...(process.env.ALLWRITE_BASELINE ? ['baseline'] : []), 'allwrite']
+const names = options.systems.split(',')
+for (const name of names)
+  if (!(name in systems)) throw new Error(`no such system: ${name}; available: ${Object.keys(systems).join(', ')}`)
 const sides = []
 const stop = async () => {
   for (const side of sides.splice(0)) {

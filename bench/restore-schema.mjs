@@ -1,9 +1,9 @@
 #!/usr/bin/env node
 /**
- * Measures pg_restore of a schema, at one and at ten times a number of tables, through the cluster endpoint of two nodes and on one
+ * Measures pg_restore of a schema, for increasing numbers of tables, through the cluster endpoint of two nodes and on one
  * PostgreSQL server. Each table has a serial primary key, which makes nine commands in a dump.
  *
- *   npm run build && node bench/restore-schema.mjs [--tables 200] [-- --single-transaction]
+ *   npm run build && node bench/restore-schema.mjs [--tables 200,2000] [-- --single-transaction]
  */
 import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync } from 'node:fs'
@@ -16,7 +16,7 @@ import { startPlainServer } from '../dist/testing/plain-server.js'
 import { condaForgeBinDir, libpqEnv, run } from '../dist/testing/tools.js'
 
 const { values: options, positionals: restoreArgs } = parseArgs({
-  options: { tables: { type: 'string', default: '200' } },
+  options: { tables: { type: 'string', default: '200,2000' } },
   allowPositionals: true,
 })
 
@@ -37,7 +37,7 @@ const server = await startPlainServer()
 const cluster = await startCluster({ nodes: 2 })
 try {
   console.log('| tables | PostgreSQL, s | Allwrite, s | ratio |\n|---|---|---|---|')
-  for (const tables of [Number(options.tables), 10 * Number(options.tables)]) {
+  for (const tables of options.tables.split(',').map(Number)) {
     await withClient(server.url, async (client) => {
       for (let i = 0; i < tables; i++)
         await client.query(`create table if not exists t${i} (id serial primary key, note text)`)

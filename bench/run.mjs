@@ -14,8 +14,8 @@ import { parseArgs } from 'node:util'
 import { barChart } from './chart.mjs'
 import { writeSection } from './manual.mjs'
 import { median } from './median.mjs'
-import { measure } from './sysbench.mjs'
 import { startWarm, systems } from './systems.mjs'
+import { measureWorkload, supports } from './workloads.mjs'
 
 const { values: options } = parseArgs({
   options: {
@@ -44,6 +44,7 @@ if (options.help) {
   [--systems plain,baseline,allwrite,galera,standbys] [--nodes 4] [--ports cluster|nodes] [--tables 4] [--table-size 25000]
   [--write] [--chart docs/throughput.svg]
 ALLWRITE_BASELINE names the bin/allwrite of another checkout, which is measured as "baseline".
+The script "tpcb" needs pgbench. The system "newest-node" is this build on conda-forge's newest Node.js.
 The systems "no-batching" and "no-forwarding" are this build without that optimization.
 Galera needs the Debian packages mariadb-server, galera-4, rsync and lsof. The standbys need pgbouncer.`)
   process.exit(0)
@@ -73,18 +74,22 @@ const { running, notes, stop } = await startWarm(names, { nodes, ports, size, sc
 try {
   for (const name of running.keys()) results.set(name, new Map())
   for (const workload of workloads) {
-    for (const byWorkload of results.values()) byWorkload.set(keyOf(workload), [])
+    const capable = [...running].filter(([, { targets }]) => supports(targets, workload.script))
+    for (const [name] of capable) results.get(name).set(keyOf(workload), [])
     // Alternate between the systems while the others idle, so that a gradual slowdown of the machine affects all of
     // them equally.
     for (let round = 0; round < rounds; round++) {
-      for (const [name, { targets }] of running) {
+      for (const [name, { targets }] of capable) {
         const used = workload.one ? targets.map(() => targets[0]) : targets
-        const result = await measure(used, workload.script, workload.clients, seconds, size)
+        const result = await measureWorkload(used, workload.script, workload.clients, seconds, size)
         results.get(name).get(keyOf(workload)).push(result)
       }
     }
-    for (const [name, byWorkload] of results) {
-      const each = byWorkload.get(keyOf(workload)).map(({ tps }) => Math.round(tps))
+    for (const [name] of capable) {
+      const each = results
+        .get(name)
+        .get(keyOf(workload))
+        .map(({ tps }) => Math.round(tps))
       console.error(`${systems[name].title}: ${keyOf(workload)}: ${each.join(' ')}`)
     }
   }
@@ -95,6 +100,7 @@ try {
 const cell = (rounds) => {
   if (rounds === undefined) return '–'
   const of = (field) => median(rounds.map((round) => round[field]))
+  if (rounds[0].p95Ms === undefined) return Math.round(of('tps'))
   const errors = of('errorsPerSecond') > 0 ? `, ${of('errorsPerSecond').toFixed(1)} err/s` : ''
   return `${Math.round(of('tps'))} (p95 ${of('p95Ms').toFixed(1)} ms${errors})`
 }
@@ -137,19 +143,19 @@ const report = `## Throughput\n\n${table}\n\n${about}\n\nTo reproduce: \`${comma
 console.log(report)
 if (options.write) writeSection(report)
 if (options.chart !== undefined) {
-  const groups = workloads.map((workload) => ({
+  const shown = measuredNames.filter((name) => name !== 'baseline' && name !== 'newest-node')
+  const complete = workloads.filter((workload) => shown.every((name) => results.get(name).has(keyOf(workload))))
+  const groups = complete.map((workload) => ({
     title: `${workload.script}, ${workload.clients} clients${workload.one ? ' on one node' : ''}`,
-    bars: measuredNames
-      .filter((name) => name !== 'baseline')
-      .map((name) => ({
-        label: systems[name].title,
-        value: median(
-          results
-            .get(name)
-            .get(keyOf(workload))
-            .map(({ tps }) => tps),
-        ),
-      })),
+    bars: shown.map((name) => ({
+      label: systems[name].title,
+      value: median(
+        results
+          .get(name)
+          .get(keyOf(workload))
+          .map(({ tps }) => tps),
+      ),
+    })),
   }))
   const title = `Transactions per second: one server and clusters of ${nodes} nodes, all on ${processors.length} cores`
   writeFileSync(options.chart, barChart(title, groups))

@@ -13,8 +13,9 @@ import { withDescendants, processesOf } from '../dist/testing/processes.js'
 import { missing } from '../dist/testing/tools.js'
 import { galeraMissing, startGalera } from './galera.mjs'
 import { startStandbys } from './standbys.mjs'
-import { measure, prepare, targetOf } from './sysbench.mjs'
-import { buildWithout } from './variants.mjs'
+import { targetOf } from './sysbench.mjs'
+import { buildWithout, onNewestNode, optimizations } from './variants.mjs'
+import { measureWorkload, prepareWorkloads, supports } from './workloads.mjs'
 
 const warmupClients = 8
 /** The `bin/allwrite` of the baseline checkout. */
@@ -71,7 +72,7 @@ const allwrite =
 
 const without = (optimization) => ({
   title: `no ${optimization}`,
-  start: (nodes, ports) => allwrite(buildWithout(optimization))(nodes, ports),
+  start: (...args) => allwrite(buildWithout(optimization))(...args),
   missing: () => false,
 })
 
@@ -92,8 +93,12 @@ export const systems = {
     start: allwrite(baselineBin),
     missing: () => (existsSync(baselineBin ?? '') ? false : 'ALLWRITE_BASELINE does not name a bin/allwrite'),
   },
-  'no-forwarding': without('forwarding'),
-  'no-batching': without('batching'),
+  'newest-node': {
+    title: 'newest Node.js',
+    start: (...args) => allwrite(onNewestNode())(...args),
+    missing: () => missing('micromamba'),
+  },
+  ...Object.fromEntries(Object.keys(optimizations).map((name) => [`no-${name}`, without(name)])),
   standbys: { title: 'Standbys', start: startStandbys, missing: () => missing('pgbouncer') },
   galera: { title: 'Galera', start: startGalera, missing: galeraMissing },
 }
@@ -129,11 +134,12 @@ export const startWarm = async (names, { nodes, ports, size, scripts, warmup }) 
       console.error(`${system.title}: starting`)
       const started = await system.start(nodes, ports)
       running.set(name, started)
-      await prepare(started.targets[0], size)
+      await prepareWorkloads(started.targets, scripts, size)
     }
     const seconds = Math.ceil(warmup / scripts.length)
     for (const script of warmup > 0 ? scripts : []) {
-      for (const { targets } of running.values()) await measure(targets, script, warmupClients, seconds, size)
+      for (const { targets } of running.values())
+        if (supports(targets, script)) await measureWorkload(targets, script, warmupClients, seconds, size)
     }
     return { running, notes, stop }
   } catch (error) {

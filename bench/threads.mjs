@@ -15,8 +15,8 @@ import { startCluster } from '../dist/testing/cluster.js'
 import { processesOf } from '../dist/testing/processes.js'
 import { median } from './median.mjs'
 import { slowCoresMissing, slowDown } from './slow-cores.mjs'
-import { measure, prepare, targetOf } from './sysbench.mjs'
-import { measureTpcb, prepareTpcb } from './tpcb.mjs'
+import { targetOf } from './sysbench.mjs'
+import { measureWorkload, prepareWorkloads } from './workloads.mjs'
 
 const { values: options } = parseArgs({
   options: {
@@ -63,9 +63,7 @@ const sample = (processes) => ({
 })
 
 const load = ({ url }, script, duration, onSecond) =>
-  script === 'tpcb'
-    ? measureTpcb(targetOf(url), clients, duration, onSecond)
-    : measure([targetOf(url)], script, clients, duration, size, onSecond)
+  measureWorkload([targetOf(url)], script, clients, duration, size, onSecond)
 
 /** The limits begin after the logins, and the measurement one second later. */
 const measureRound = async (cluster, script) => {
@@ -104,8 +102,7 @@ try {
   for (const threads of counts) {
     const cluster = await startCluster({ nodes: Number(options.nodes), args: ['--threads', threads] })
     clusters.push(cluster)
-    await prepare(targetOf(cluster.url), size)
-    if (scripts.includes('tpcb')) await prepareTpcb(targetOf(cluster.url))
+    await prepareWorkloads([targetOf(cluster.url)], scripts, size)
   }
   const header = ['workload', 'threads', 'tps', 'ratio', 'machine busy', ...columns]
   printLine(header)

@@ -42,7 +42,7 @@ export const prepareTpcb = (target) => {
   return pgbench(target, ['-t', '1'], [...tables, history].join('\n'))
 }
 
-/** @returns {Promise<{ seconds: number[] }>} the transactions in each second */
+/** @returns {Promise<{ tps: number, seconds: number[] }>} `seconds` has the transactions in each second */
 export const measureTpcb = async (target, clients, duration, onSecond = () => undefined) => {
   const seconds = []
   const args = ['-M', 'prepared', '--max-tries=0', '-P', '1', '-c', clients, '-j', clients, '-T', duration].map(String)
@@ -51,5 +51,7 @@ export const measureTpcb = async (target, clients, duration, onSecond = () => un
     // pgbench reports nothing while its first client logs in.
     while (seconds.length < Math.round(Number(second))) onSecond(seconds.push(Number(tps)))
   })
-  return { seconds }
+  // The first seconds include the logins.
+  const steady = seconds.slice(Math.floor(seconds.length / 3))
+  return { tps: steady.reduce((sum, count) => sum + count, 0) / steady.length, seconds }
 }

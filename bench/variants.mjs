@@ -1,30 +1,62 @@
-/** Makes temporary copies of the build in which one optimization is turned off, so that the product needs no switch for it. */
+/** Makes temporary variants of this build, so that the product needs no switch for them. */
 import { chmodSync, cpSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { packageRoot } from '../dist/installation/paths.js'
+import { installNewestNode } from '../scripts/test/newest-node.mjs'
 
 /** The bundled code of src/node/clients/thread/database.ts that gives sessions both optimizations. */
 const services = /batching: \{\s*batchQueues,[^}]*\}/g
-/** Only statements that can be batched are forwarded, so the second variant has neither. */
-const replacements = { forwarding: 'batching: { batchQueues }', batching: 'batching: undefined' }
+const [agent, sessions] = [['dist/main/agent.js'], ['dist/main/agent.js', 'dist/main/session-thread.js']]
 
-/**
- * Returns the copy's `bin/allwrite`.
- * @param {keyof typeof replacements} optimization
- */
-export const buildWithout = (optimization) => {
+/** For each optimization: the files that have it, its code, and the code that turns it off. */
+export const optimizations = {
+  forwarding: [sessions, services, 'batching: { batchQueues }'],
+  // Only statements that can be batched are forwarded, so this variant has neither.
+  batching: [sessions, services, 'batching: undefined'],
+  'lock-proof': [sessions, /rule\.lockScopeOf\?\.\(name\)/g, 'undefined'],
+  // The decisions of ADR 104.
+  deferral: [agent, /mayDefer: \(\) =>/g, '$& false &&'],
+  revocation: [sessions, /work\.plainDdlCount > 0/g, 'false'],
+  'short-settings': [
+    ['src/node/catalog/sql/ddl/session-settings.sql'],
+    /AND NOT EXISTS \(SELECT FROM pg_get_loaded_modules/g,
+    'AND false $&',
+  ],
+  template: [agent, /await options\.prepareTemplate1\(\)/g, 'undefined'],
+}
+
+const makeRoot = () => {
   const root = mkdtempSync(join(tmpdir(), 'allwrite-variant-'))
   process.once('exit', () => rmSync(root, { recursive: true, force: true }))
   chmodSync(root, 0o755)
-  for (const path of ['package.json', 'bin', 'dist/main'])
+  return root
+}
+
+/** Returns a `bin/allwrite` that runs on the newest Node.js. */
+export const onNewestNode = () => {
+  const root = makeRoot()
+  const { path, version } = installNewestNode(join(root, 'node'))
+  console.error(`the newest Node.js is ${version}`)
+  const bin = join(root, 'allwrite.mjs')
+  writeFileSync(bin, `#!${path}\nimport ${JSON.stringify(join(packageRoot, 'dist/main/cli.js'))}\n`, { mode: 0o755 })
+  return bin
+}
+
+/**
+ * Returns the `bin/allwrite` of a copy in which one optimization is turned off.
+ * @param {keyof typeof optimizations} optimization
+ */
+export const buildWithout = (optimization) => {
+  const root = makeRoot()
+  for (const path of ['package.json', 'bin', 'src', 'dist/main'])
     cpSync(join(packageRoot, path), join(root, path), { recursive: true })
-  for (const path of ['src', 'node_modules', 'dist/console']) symlinkSync(join(packageRoot, path), join(root, path))
-  for (const bundle of ['agent.js', 'session-thread.js']) {
-    const path = join(root, 'dist/main', bundle)
-    const code = readFileSync(path, 'utf8')
-    if (code.match(services)?.length !== 1) throw new Error(`${bundle} must match ${services} exactly once`)
-    writeFileSync(path, code.replace(services, replacements[optimization]))
+  for (const path of ['node_modules', 'dist/console']) symlinkSync(join(packageRoot, path), join(root, path))
+  const [files, pattern, replacement] = optimizations[optimization]
+  for (const file of files) {
+    const code = readFileSync(join(root, file), 'utf8')
+    if (code.match(pattern)?.length !== 1) throw new Error(`${file} must match ${pattern} exactly once`)
+    writeFileSync(join(root, file), code.replace(pattern, replacement))
   }
   return join(root, 'bin/allwrite')
 }
