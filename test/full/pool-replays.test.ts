@@ -157,6 +157,24 @@ const scripts: Readonly<Record<string, (clients: Clients) => Promise<unknown>>> 
       }
     }
   },
+  'DDL that fails without its lock on PostgreSQL does not wait for that lock': async ({ a, b }) => {
+    const ddl = run('ALTER TABLE k ADD note text')
+    await b(`BEGIN; ${read}`)
+    for (const earlier of [
+      'SET LOCAL ROLE other',
+      'SET LOCAL lock_timeout = 10',
+      'SELECT 1 / 0',
+      'SET TRANSACTION READ ONLY',
+    ]) {
+      await a(run('BEGIN'), run(earlier), ddl)
+      await a('ROLLBACK; BEGIN')
+      await a(run(earlier), ddl)
+      await a('ROLLBACK')
+    }
+    await a('SET default_transaction_read_only = on')
+    await a('BEGIN')
+    await a(ddl)
+  },
   'prepared statements are as the client left them after a serialization failure': async ({ a, b }) => {
     await a(parse('update', update), parse('rollback', 'ROLLBACK'))
     await a(begin)

@@ -319,8 +319,13 @@ export interface SchemaTables {
 
 /**
  * A relation as in {@link SchemaTables}, and a LOCK TABLE mode that also blocks transactions that reference its rows.
+ * If there is no `privilege`, the statement needs the relation's owner.
  */
-export type AdvanceLock = readonly [relation: string, mode: 'EXCLUSIVE' | 'ACCESS EXCLUSIVE']
+export type AdvanceLock = readonly [
+  relation: string,
+  mode: 'EXCLUSIVE' | 'ACCESS EXCLUSIVE',
+  privilege?: 'TRUNCATE' | 'TRIGGER' | 'REFERENCES',
+]
 
 /** A table whose existing rows a statement updates or deletes. */
 export interface ChangedTable extends ObjectName {

@@ -78,11 +78,13 @@ function firstLocks(type: string, body: Tree, relations: readonly string[]): Adv
   const own = (mode: AdvanceLock[1]): AdvanceLock[] => (target === undefined ? [] : [[target, mode]])
   switch (type) {
     case 'TruncateStmt':
+      return relations.map((relation) => [relation, 'ACCESS EXCLUSIVE', 'TRUNCATE'])
     case 'DropStmt':
       return relations.map((relation) => [relation, 'ACCESS EXCLUSIVE'])
     case 'IndexStmt':
-    case 'CreateTrigStmt':
       return own('EXCLUSIVE')
+    case 'CreateTrigStmt':
+      return target === undefined ? [] : [[target, 'EXCLUSIVE', 'TRIGGER']]
     case 'CreateStmt':
       return referenced(body)
     case 'AlterTableStmt': {
@@ -109,7 +111,7 @@ function referenced(body: Tree): AdvanceLock[] {
   const found: AdvanceLock[] = []
   some(body, (node) => {
     const name = relationName(tree(node['pktable']))
-    if (name !== undefined) found.push([name, 'EXCLUSIVE'])
+    if (name !== undefined) found.push([name, 'EXCLUSIVE', 'REFERENCES'])
     return false
   })
   return found

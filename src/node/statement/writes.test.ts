@@ -7,8 +7,8 @@ import { statementRules } from '../features.ts'
 const { write } = await createTestClassifier()
 
 const first: Record<string, string> = {
-  'alter table s.a add b int references c, add d int': '"s"."a" ACCESS EXCLUSIVE, "c" EXCLUSIVE',
-  'alter table a add foreign key (b) references c': '"a" EXCLUSIVE, "c" EXCLUSIVE',
+  'alter table s.a add b int references c, add d int': '"s"."a" ACCESS EXCLUSIVE, "c" EXCLUSIVE REFERENCES',
+  'alter table a add foreign key (b) references c': '"a" EXCLUSIVE, "c" EXCLUSIVE REFERENCES',
   'alter table a disable trigger t': '"a" EXCLUSIVE',
   'alter table a validate constraint b': '',
   'alter table a attach partition b default': '',
@@ -17,7 +17,7 @@ const first: Record<string, string> = {
   'alter index a rename to b': 'INDEX "a" EXCLUSIVE',
   'alter index a set (fillfactor = 70)': '',
   'create index on a (b)': '"a" EXCLUSIVE',
-  'create table a (b int references c, like d)': '"c" EXCLUSIVE',
+  'create table a (b int references c, like d)': '"c" EXCLUSIVE REFERENCES',
   'drop table a, b': '"a" ACCESS EXCLUSIVE, "b" ACCESS EXCLUSIVE',
 }
 for (const [text, locks] of Object.entries(first)) {
@@ -43,7 +43,7 @@ test('the fields of a write describe its effects', () => {
     relations: ['"b"'],
     drops: true,
     onlyLocks: false,
-    first: [['"b"', 'ACCESS EXCLUSIVE']],
+    first: [['"b"', 'ACCESS EXCLUSIVE', 'TRUNCATE']],
   })
   assert.equal(write('truncate t restart identity').truncateRestart, true)
   assert.equal(write('truncate t').truncateRestart, false)

@@ -153,13 +153,18 @@ export const statements: Readonly<Record<string, (context: Context) => readonly 
     `do $$ begin insert into @.log values (${key}, 'a'); commit; insert into @.log values (${key}, 'b'); ` +
       `if ${procedureFails.never} then raise 'stop'; end if; end $$`,
   ],
-  ddl: ({ pick, key }) => [
+  ddl: ({ pick, key, session }) => [
     'select * from @.shape order by id',
     'select * from @.shape order by id',
     ['insert into @.shape (id, a) values ($1, 5) returning *', key],
     ['select @.redefined($1)', key],
     `alter table @.shape ${pick('add if not exists b int default 3', 'drop if exists b', 'alter a type bigint')}`,
-    pick('truncate @.shape', 'create index if not exists ia on @.shape (a)', 'lock table @.shape'),
+    // Unlike in PostgreSQL, two open transactions cannot index one table (docs/sql-reference.md).
+    pick(
+      'truncate @.shape',
+      'lock table @.shape',
+      ...(session === 1 ? ['create index if not exists ia on @.shape (a)'] : []),
+    ),
     pick('create table @.made as select 1 as n', 'drop table if exists @.made'),
     'create or replace function @.redefined(k int) returns int language sql as ' +
       "$$ insert into @.log values (k, 'redefined') returning id $$",

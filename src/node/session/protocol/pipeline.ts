@@ -317,8 +317,14 @@ class BatchRequest extends Execution {
     const segment = this.#segment
     const plan = planOf(core.names.portal(readExecute(bytes)))
     // Each statement may need a different session_replication_role. Before a journaled one, the agent checks what the
-    // earlier ones have written.
-    if (segment.runs.length > 0 && (core.settings.mayBeReplica || isJournaled(plan) || segment.excludes(plan)))
+    // earlier ones have written. The locks of DDL must not precede a statement that fails or sets lock_timeout.
+    if (
+      segment.runs.length > 0 &&
+      (core.settings.mayBeReplica ||
+        isJournaled(plan) ||
+        segment.excludes(plan) ||
+        core.ddlReservation.isNeededFor([plan]))
+    )
       return Promise.resolve(this.flush()).then((stop) => stop ?? this.#execute(bytes))
     const usesText = isJournaled(plan) || plan.kind === 'outside' || plan.kind === 'procedure'
     if (usesText && plan.statement && !isEncodable(core, plan.statement)) return this.refuse(encodingChangedError())

@@ -55,8 +55,8 @@ EXCEPTION WHEN OTHERS THEN
   RETURN level;
 END $$;
 
--- Takes a statement's locks in advance. locks: a JSON array of names and modes. Tables that are missing or that the
--- role may not lock are skipped, and the statement reports the error. Returns whether the transaction is at READ
+-- Takes a statement's locks in advance. locks: a JSON array of AdvanceLock. Tables that are missing or that the role
+-- may not change are skipped, and the statement reports the error. Returns whether the transaction is at READ
 -- COMMITTED and has only read so far.
 CREATE OR REPLACE FUNCTION allwrite.lock_first(locks text) RETURNS boolean
 LANGUAGE plpgsql VOLATILE AS $$
@@ -74,6 +74,8 @@ BEGIN
         CROSS JOIN LATERAL (SELECT * FROM pg_catalog.pg_class WHERE oid = t.relation OFFSET 0) c
        WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't'
          AND pg_catalog.has_table_privilege(c.oid, 'UPDATE, DELETE, TRUNCATE, MAINTAIN')
+         AND coalesce(pg_catalog.has_table_privilege(c.oid, l.one->>2), pg_catalog.pg_has_role(c.relowner, 'USAGE'))
+         AND pg_catalog.current_setting('transaction_read_only') = 'off'
        ORDER BY l.place, c.oid
        -- A rename that affects more tables locks none of them (changed-objects.sql).
        LIMIT 1000);
