@@ -467,4 +467,9 @@ test('a query is not provably read-only if its planning evaluates a user functio
   const facts = await loadCatalogFacts(query, await loadBuiltins(query))
   const found = Object.keys(cases).map((ddl, i) => [ddl, facts.isPlainRelation(undefined, `t${i}`)])
   assert.deepEqual(Object.fromEntries(found), cases)
+  await other.query(`create table above (v int unique); alter table t0 add unique (v), add foreign key (v) references above (v);
+    create table below (v int references t0 (v)); create table beside (v int references above (v))`)
+  const later = await loadCatalogFacts(query, await loadBuiltins(query))
+  const plain = ['above', 'below', 'beside'].filter((name) => later.isPlainTarget(undefined, name))
+  assert.deepEqual(plain, ['beside'], 'the check of a foreign key is a query too')
 })

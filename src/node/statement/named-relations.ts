@@ -54,7 +54,7 @@ const foldingTablesSql = (which: RelationFilter): string => `
 /**
  * Returns a query with these columns for each relation: OID, schema, name, whether it is plain to read, whether it is
  * plain to write apart from user functions (if applicable), the relations that are written with it, the name of its array
- * type, the functions and sequences of {@link NamedRelation} as JSON, its `showsOid` and its `folds`.
+ * type, the functions and sequences of {@link NamedRelation} as JSON, `showsOid`, `folds` and `checked`.
  *
  * Plain to read: a table, materialized view, sequence or TOAST table that is not temporary, without row security and without a foreign table
  * among its partitions or children. Also a view created by initdb, or the agent's replacement for one
@@ -132,7 +132,9 @@ export const relationsSql = (running: string, hasCodedTypes: boolean, which: Rel
          THEN (c.oid >= 16384 AND c.relkind IN ('r', 'p') AND NOT c.relrowsecurity AND c.oid NOT IN (SELECT oid FROM coded))::text END AS writable,
     e.also, a.typname, calls.list AS functions, allocations.list AS sequences,
     (c.oid IN (SELECT p.relation FROM part p WHERE p.tree LIKE '%:varattno -%'))::text AS shows_oid,
-    (c.oid IN (${foldingTablesSql(which)}))::text AS folds
+    (c.oid IN (${foldingTablesSql(which)}))::text AS folds,
+    (SELECT pg_catalog.json_agg(DISTINCT g.tgconstrrelid::int8)::text FROM ${rowsOf('pg_trigger', 'tgrelid', 'c.oid')} g
+      WHERE g.tgconstrrelid <> 0) AS checked
   FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
   LEFT JOIN edges e ON e.written = c.oid LEFT JOIN calls ON calls.relation = c.oid LEFT JOIN allocations ON allocations.relation = c.oid
   LEFT JOIN pg_catalog.pg_type t ON t.oid = c.reltype AND c.oid >= 16384 LEFT JOIN pg_catalog.pg_type a ON a.oid = t.typarray
@@ -155,6 +157,8 @@ export interface NamedRelation {
   readonly showsOid: boolean
   /** True if planning a query of it, or of its parent, may run user code. */
   readonly folds: boolean
+  /** The tables that the checks of its foreign keys query, in either direction. */
+  readonly checked: readonly number[]
 }
 
 const relationOf = ([
@@ -169,6 +173,7 @@ const relationOf = ([
   sequences,
   showsOid,
   folds,
+  checked,
 ]: readonly (string | null)[]): NamedRelation => ({
   oid: Number(oid),
   schema: schema ?? '',
@@ -181,19 +186,21 @@ const relationOf = ([
   sequences: JSON.parse(sequences ?? '[]') as NamedRelation['sequences'],
   showsOid: showsOid === 'true',
   folds: folds === 'true',
+  checked: JSON.parse(checked ?? '[]') as NamedRelation['checked'],
 })
 
 const isOfNode = ({ oid, schema, writable, showsOid }: NamedRelation): boolean =>
   oid < 16_384 || writable === undefined || schema === 'pg_catalog' || schema === 'allwrite' || showsOid
 
-/** Returns true if the relation is plain to read. `also` has more than its children, which errs on the safe side. */
-function isRead(relation: NamedRelation, byOid: ReadonlyMap<number, NamedRelation>): boolean {
-  const reached = new Set([relation])
-  for (const { folds, also } of reached) {
-    if (folds) return false
-    for (const child of also.flatMap((oid) => byOid.get(oid) ?? [])) reached.add(child)
+/** Returns true if one of the relations or of their children folds. `also` has more tables, which errs on the safe side. */
+function anyFolds(oids: readonly number[], byOid: ReadonlyMap<number, NamedRelation>): boolean {
+  const reached = new Set(oids)
+  for (const oid of reached) {
+    const relation = byOid.get(oid)
+    if (relation?.folds) return true
+    for (const child of relation?.also ?? []) reached.add(child)
   }
-  return relation.readable
+  return false
 }
 
 /** Creates an index of relations by name. A lookup without a schema considers every relation of that name. */
@@ -201,7 +208,12 @@ export function createNamedRelations() {
   const byOid = new Map<number, NamedRelation>()
   const byName = new Map<string, Set<NamedRelation>>()
   const arrayTypes = new Map<string, Set<NamedRelation>>()
+  const folding = new Set<number>()
 
+  const folds = (oids: readonly number[]): boolean => folding.size > 0 && anyFolds(oids, byOid)
+  const isRead = ({ oid, readable }: NamedRelation): boolean => readable && !folds([oid])
+  const isTarget = ({ oid, writable, checked }: NamedRelation): boolean =>
+    writable === true && !folds([oid, ...checked])
   const enter = (names: Map<string, Set<NamedRelation>>, name: string, relation: NamedRelation): void => {
     const bearers = names.get(name)
     if (bearers === undefined) names.set(name, new Set([relation]))
@@ -216,6 +228,7 @@ export function createNamedRelations() {
     const relation = byOid.get(oid)
     if (relation === undefined) return
     byOid.delete(oid)
+    folding.delete(oid)
     leave(byName, relation.name, relation)
     if (relation.arrayType !== undefined) leave(arrayTypes, relation.arrayType, relation)
   }
@@ -223,7 +236,7 @@ export function createNamedRelations() {
     [...(byName.get(name) ?? [])].filter((relation) => schema === undefined || relation.schema === schema)
 
   const isWritten = (relation: NamedRelation, seen: Set<number>): boolean => {
-    if (relation.writable !== true || relation.functions.length > 0) return false
+    if (!isTarget(relation) || relation.functions.length > 0) return false
     seen.add(relation.oid)
     return relation.also.every((oid) => {
       const also = byOid.get(oid)
@@ -242,7 +255,7 @@ export function createNamedRelations() {
       if (bearers.length === 0) return [unused, unused, unused]
       const written = bearers.filter(({ writable }) => writable !== undefined)
       return [
-        bearers.every((relation) => isRead(relation, byOid)),
+        bearers.every(isRead),
         written.every((relation) => isWritten(relation, new Set())),
         !bearers.some(isOfNode),
       ]
@@ -271,6 +284,7 @@ export function createNamedRelations() {
         if (row === undefined) continue
         const relation = relationOf(row)
         byOid.set(oid, relation)
+        if (relation.folds) folding.add(oid)
         enter(byName, relation.name, relation)
         if (relation.arrayType !== undefined) enter(arrayTypes, relation.arrayType, relation)
       }
@@ -282,7 +296,7 @@ export function createNamedRelations() {
     },
     isReadable(schema: string | undefined, name: string): boolean {
       const bearers = bearersOf(schema, name)
-      return bearers.length > 0 && bearers.every((relation) => isRead(relation, byOid))
+      return bearers.length > 0 && bearers.every(isRead)
     },
     isWritable(schema: string | undefined, name: string): boolean {
       const bearers = bearersOf(schema, name).filter(({ writable }) => writable !== undefined)
@@ -295,7 +309,7 @@ export function createNamedRelations() {
     targets(schema: string | undefined, name: string): readonly NamedRelation[] | undefined {
       const reached = new Set(bearersOf(schema, name).filter(({ writable }) => writable !== undefined))
       for (const relation of reached) {
-        if (relation.writable !== true) return undefined
+        if (!isTarget(relation)) return undefined
         for (const also of relation.also.flatMap((oid) => byOid.get(oid) ?? [])) reached.add(also)
       }
       return reached.size === 0 ? undefined : [...reached]

@@ -372,3 +372,32 @@ test('commands on empty tables replicate the settings of constant index expressi
   // If its node had been rebuilt, this session would have ended.
   assert.equal(await valueOf(other, "select to_regclass('owned')"), null)
 })
+
+test('a constant index expression needs its setting in every statement that evaluates it', { skip }, async (t) => {
+  const [home, unset] = [await bench.on(1), await connectTo(bench.cluster().urlOf(1))]
+  t.after(() => unset.end())
+  await bench.setUp(
+    'set app.shop = 1',
+    "create function shop() returns int immutable return coalesce(current_setting('app.shop', true), '1')::int",
+    'create function in_shop(int) returns int immutable return $1 + shop()',
+    'create table stock (id int primary key); create index on stock (in_shop(id)); insert into stock values (1), (2)',
+    'create table sale (id int) partition by list ((id + shop())); create table sale1 partition of sale for values in (1)',
+  )
+  for (const sql of [
+    'create table copied (like stock including all)',
+    'create index on stock (id)',
+    'delete from stock',
+    'truncate stock',
+    'create table sale2 partition of sale default',
+    'drop table sale1',
+  ])
+    await assertRejected(unset, sql, /Set the parameter/)
+  await home.query('set app.shop = 1')
+  for (const sql of ['truncate stock', 'delete from stock'])
+    await assertRejected(home, `${sql}; reset app.shop`, /until COMMIT/)
+  await assertRejected(home, 'create statistics on (id + shop()) from stock', /Remove the call/)
+  assert.equal((await home.query('delete from stock where id = 1')).rowCount, 1)
+  await assertAllEqual(bench.cluster())
+  await unset.query('drop table stock, sale')
+  await assertAllEqual(bench.cluster())
+})

@@ -40,12 +40,14 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = for
 DECLARE
   before_truncate CONSTANT smallint := 34;
   before_insert_of_row CONSTANT smallint := 7;
+  before_delete_of_row CONSTANT smallint := 11;
   before_insert_or_update_of_row CONSTANT smallint := 23;
   before_write CONSTANT smallint := 30;
   before_write_or_truncate CONSTANT smallint := 62;
   drawn record := allwrite.drawn_by(relation);
   row_types record := allwrite.row_type_arguments(relation);
   settings bytea := allwrite.index_trigger_argument(relation);
+  folded bytea := CASE WHEN settings IS NOT NULL THEN allwrite.folded_trigger_argument(relation) END;
   is_user_table boolean; has_rows boolean; wanted record; made oid; changed boolean := false;
 BEGIN
   SELECT c.relnamespace <> 'allwrite'::regnamespace AND c.relkind <> 'f', c.relnamespace <> 'allwrite'::regnamespace AND c.relkind = 'r' INTO is_user_table, has_rows
@@ -58,6 +60,10 @@ BEGIN
                    ('!allwrite_write', 'allwrite.before_write()', before_write_or_truncate, 'A', 0, '', true),
                    ('~allwrite_settings', 'allwrite.before_indexed_row()', before_insert_or_update_of_row, 'A', 1,
                     settings, has_rows AND settings IS NOT NULL),
+                   ('~allwrite_settings_delete', 'allwrite.before_indexed_row()', before_delete_of_row, 'A', 1,
+                    folded, has_rows AND folded IS NOT NULL),
+                   ('~allwrite_settings_truncate', 'allwrite.before_indexed_row()', before_truncate, 'A', 1,
+                    folded, has_rows AND folded IS NOT NULL),
                    ('~allwrite_row_types', 'allwrite.before_row_values()', before_write, 'A', row_types.count, row_types.arguments, is_user_table AND row_types.count > 0)) AS w (name, code, type, enabled, count, arguments, needed)
       LEFT JOIN pg_trigger g ON g.tgrelid = relation AND g.tgname = w.name
      WHERE CASE WHEN g.oid IS NULL THEN w.needed ELSE (g.tgenabled, g.tgisinternal, g.tgargs, true) <> (w.enabled, true, w.arguments, w.needed) END LOOP

@@ -67,17 +67,36 @@ BEGIN
   END LOOP;
 END $$;
 
--- Returns both kinds for a table's indexes and the partition keys above it. It omits an index that is being dropped.
-CREATE OR REPLACE FUNCTION allwrite.observed_settings(relation oid) RETURNS text[]
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
-DECLARE trees text; functions oid[];
-BEGIN
-  SELECT string_agg(e.tree, ' ') INTO trees FROM (
-    SELECT concat(i.indexprs, i.indpred) FROM pg_index i
+-- Returns the expressions of a table's indexes and the partition keys above it, except an index being dropped.
+CREATE OR REPLACE FUNCTION allwrite.indexed_trees(relation oid) RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+  SELECT string_agg(e.tree, ' ') FROM (
+    SELECT concat(i.indexprs, ' ', i.indpred) FROM pg_index i
      WHERE i.indrelid = relation AND coalesce(i.indexprs, i.indpred) IS NOT NULL
        AND (SELECT c.relname !~ '^allwrite_dropped_' FROM pg_class c WHERE c.oid = i.indexrelid)
     UNION ALL SELECT p.partexprs::text FROM pg_partitioned_table p
-     WHERE p.partrelid = ANY (ARRAY(SELECT pg_partition_ancestors(relation)::oid))) e (tree);
+     WHERE p.partrelid = ANY (ARRAY(SELECT pg_partition_ancestors(relation)::oid))) e (tree)
+$$;
+
+-- Returns the custom settings that PostgreSQL may read without a row, when it folds the constant calls of expressions.
+-- These are the calls without a column, and any in SQL functions and argument defaults (statement/named-relations.ts).
+CREATE OR REPLACE FUNCTION allwrite.folded_settings(trees text) RETURNS text[]
+LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE names text[];
+BEGIN
+  SELECT array_agg(DISTINCT n) INTO names FROM pg_proc p, allwrite.reachable_code(ARRAY[p.oid]) c, unnest(c.reads) n
+   WHERE p.oid = ANY (ARRAY(SELECT allwrite.tree_functions(trees))) AND n ~ '^(?!allwrite\.)\w+\.'
+     AND (replace(trees, '{VAR ', '|') ~ ('funcid ' || p.oid || ' [^|]*[)>] :location')
+          OR c.function <> p.oid
+             AND (p.pronargdefaults > 0 OR p.prolang = (SELECT oid FROM pg_language WHERE lanname = 'sql')));
+  RETURN names;
+END $$;
+
+-- Returns the named and the implicit settings of a table's indexed_trees().
+CREATE OR REPLACE FUNCTION allwrite.observed_settings(relation oid) RETURNS text[]
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+DECLARE trees text := allwrite.indexed_trees(relation); functions oid[];
+BEGIN
   IF trees IS NULL THEN RETURN '{}'; END IF;
   functions := ARRAY(SELECT f FROM allwrite.tree_functions(trees) f WHERE f >= 16384);
   RETURN ARRAY(SELECT unnest(allwrite.named_settings(functions))
@@ -90,6 +109,12 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT convert_to(nullif(allwrite.observed_settings(relation), '{}')::text, getdatabaseencoding()) || '\x00'::bytea
 $$;
 
+-- The same for the triggers on DELETE and TRUNCATE, which index no row.
+CREATE OR REPLACE FUNCTION allwrite.folded_trigger_argument(relation oid) RETURNS bytea
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT convert_to(allwrite.folded_settings(allwrite.indexed_trees($1))::text, getdatabaseencoding()) || '\x00'::bytea
+$$;
+
 -- Once a session has set a custom setting, it can never be NULL there again. So the applier cannot reproduce NULL.
 CREATE OR REPLACE FUNCTION allwrite.require_settings(names text[], relation regclass) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -100,6 +125,28 @@ BEGIN
     USING ERRCODE = '0A000', DETAIL = 'Other nodes cannot reproduce an undefined parameter.',
       HINT = 'Set the parameter in the session or with ALTER DATABASE. An empty string is allowed.';
 END $$;
+
+-- Called on the origin node after DDL, whose replay may fold the expressions of any table that it has locked.
+CREATE OR REPLACE FUNCTION allwrite.check_folded_settings(tag text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+  IF tag = 'CREATE STATISTICS' THEN
+    PERFORM FROM pg_event_trigger_ddl_commands() d
+      WHERE allwrite.folded_settings((SELECT x.stxexprs::text FROM pg_statistic_ext x WHERE x.oid = d.objid)) <> '{}';
+    IF NOT FOUND THEN RETURN; END IF;
+    RAISE EXCEPTION 'statistics on a constant call that reads a custom parameter are not supported'
+      USING ERRCODE = '0A000', DETAIL = 'Other nodes would need the parameter to plan any statement on the table.',
+        HINT = 'Remove the call from the expression.';
+  END IF;
+  IF split_part(tag, ' ', -1) <> ALL ('{INDEX, TABLE, SCHEMA}') THEN RETURN; END IF;
+  PERFORM FROM allwrite.index_setting s WHERE current_setting(s.name, true) IS NULL;
+  IF NOT FOUND THEN RETURN; END IF;
+  PERFORM allwrite.require_settings(allwrite.folded_settings(allwrite.indexed_trees(c.oid)), c.oid) FROM pg_class c
+    WHERE c.oid = ANY (ARRAY(SELECT unnest(allwrite.changed_relations()))) AND c.relpersistence <> 't'
+      AND (c.relkind = 'p'
+           OR EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = c.oid AND g.tgname = '~allwrite_settings'));
+END $$;
+REVOKE ALL ON FUNCTION allwrite.check_folded_settings(text) FROM PUBLIC;
 
 -- schemas: the caller's current_schemas(), which a record carries instead of search_path.
 CREATE OR REPLACE FUNCTION allwrite.setting_digest(setting text, schemas name[]) RETURNS text
@@ -153,6 +200,7 @@ CREATE OR REPLACE FUNCTION allwrite.before_indexed_row() RETURNS trigger
 LANGUAGE plpgsql AS $$
 BEGIN
   PERFORM allwrite.observe_index_values(tg_argv[0]::pg_catalog.text[], tg_relid, pg_catalog.current_schemas(false));
+  IF tg_op OPERATOR(pg_catalog.=) 'DELETE' THEN RETURN OLD; END IF;
   RETURN NEW;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.before_indexed_row() FROM PUBLIC;
@@ -166,9 +214,12 @@ DECLARE target regclass;
 BEGIN
   FOR target IN
     SELECT c.oid FROM pg_class c LEFT JOIN pg_trigger g ON g.tgrelid = c.oid AND g.tgname = '~allwrite_settings'
+      LEFT JOIN pg_trigger d ON d.tgrelid = c.oid AND d.tgname = '~allwrite_settings_delete'
      WHERE c.relkind = 'r' AND c.relpersistence = 'p' AND c.oid >= 16384
        AND (relations IS NULL OR c.oid = ANY (relations))
-       AND g.tgargs IS DISTINCT FROM allwrite.index_trigger_argument(c.oid) ORDER BY c.oid
+       AND (g.tgargs IS DISTINCT FROM allwrite.index_trigger_argument(c.oid)
+            OR g.oid IS NOT NULL AND d.tgargs IS DISTINCT FROM allwrite.folded_trigger_argument(c.oid))
+     ORDER BY c.oid
   LOOP
     EXECUTE format('LOCK ONLY %s IN SHARE MODE', target);
     PERFORM allwrite.settle_triggers(target);

@@ -347,6 +347,7 @@ BEGIN
   END IF;
 
   IF allwrite.check_index_settings(tag, relations) THEN tables := allwrite.locked_tables(); END IF;
+  PERFORM allwrite.check_folded_settings(tag);
   IF NOT ran_code AND tag IN ('CREATE TABLE', 'CREATE INDEX', 'ALTER TABLE') THEN
     ran_code := allwrite.may_have_run_code(statement, relations);
     IF ran_code THEN PERFORM allwrite.note_code(true); END IF;
@@ -469,6 +470,7 @@ BEGIN
   IF NOT (allwrite.evaluates_nothing(tag) AND allwrite.is_catalog_only('{}')) THEN
     settings := settings || allwrite.chosen_settings();
   END IF;
+  PERFORM allwrite.check_folded_settings(tag);
   settings := settings || coalesce(allwrite.index_settings(), '{}');
   PERFORM allwrite.journal(statement, actor, settings, tables || allwrite.locked_tables(), lower(tag), objects, facts);
   PERFORM allwrite.settle_tables();
