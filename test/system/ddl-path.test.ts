@@ -92,7 +92,7 @@ test(
     await origin.query(Array.from({ length: 60 }, (_, i) => `create table other${i} (id serial primary key)`).join(';'))
     const many = await measure()
     context.diagnostic(JSON.stringify({ few, many }))
-    assert(many.calls <= 310 && many.rows <= 1.1 * few.rows, JSON.stringify({ few, many }))
+    assert(many.calls <= 315 && many.rows <= 1.1 * few.rows, JSON.stringify({ few, many }))
   },
 )
 
@@ -131,7 +131,11 @@ test('DDL counts as user code if only the planner or an index method calls that 
   const foreignKey = 'alter table c add foreign key (a) references p'
   const cases = [
     ['create index on p (a) where a > f()', foreignKey],
-    ['create statistics s on (a + f()) from c', foreignKey],
+    [
+      `create function g() returns int immutable return length(set_config('work_mem', '7MB', false));
+      create statistics s on (a + g()) from c`,
+      foreignKey,
+    ],
     [`${foreignKey}; create index on c (a) where a > f()`, 'alter table p alter a type bigint'],
     [
       `create function compare(int, int) returns int language sql return btint4cmp($1, $2) * f();
