@@ -32,6 +32,9 @@ const movableState = /advisory_(lock|unlock_all)|^listen|^prepare/m
 const mayChangeState =
   /@\.\w+\(|set_config|advisory_unlock|@\.audited|^(do|copy|create|alter|drop|truncate|unlisten|fetch|move|close) /m
 
+/** Matches a history from the first statement that may raise the isolation level. A history shows no parameters. */
+export const sinceFixedSnapshot = /(repeatable read|serializable|set_config\(\$1)[^]*/
+
 /** A planned move ends a chain of transactions as a failover does (docs/connect.md). */
 const failsOver = ({ fault, isChained }: Circumstances): boolean =>
   fault === 'kill' || (fault !== undefined && isChained === true)
@@ -65,7 +68,7 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
       'Above READ COMMITTED, DDL also conflicts with related DDL',
     ],
     error: /^E 40001 # .* DETAIL: The schema was changed/,
-    applies: ({ history }) => /(repeatable read|serializable)[^]*^(create|alter|drop) /m.test(history),
+    applies: ({ history }) => /^(create|alter|drop) /m.test(sinceFixedSnapshot.exec(history)?.[0] ?? ''),
   },
   {
     name: 'a transaction outlasts a planned move, and conflicts with the new write node',

@@ -102,9 +102,28 @@ test('after a kill, a later snapshot is accepted only if the whole transaction h
     ]
     return (await playSequential(lane, { ...scriptOf(), steps }, fault))()
   }
-  assert.deepEqual(await resultOf('select 1', gate), ['has the snapshot of a replay'])
+  assert.deepEqual(await resultOf('select 1', gate), ['has a later snapshot'])
   await assert.rejects(resultOf('select @.seen(0)', gate), Failure)
   await assert.rejects(resultOf('select 1'), Failure)
+})
+
+test('after a Parse and a Flush, the snapshot of the Bind is accepted, and no other', async () => {
+  for (const side of [lane.plain, lane.cluster])
+    await side.query(
+      `create function @.counted(shown int) returns bigint
+       return ${side === lane.plain ? '(select count(*) from @.log)' : 'shown'}`,
+    )
+  const resultOf = async (shown: number): Promise<readonly string[]> => {
+    const steps: Script['steps'] = [
+      { session: 1, messages: [query("set default_transaction_isolation = 'repeatable read'")] },
+      { session: 1, messages: [['P', '', `select @.counted(${shown})`], ['H']] },
+      { session: 2, messages: [query(write)] },
+      { session: 1, messages: [['B', '', '', []], ['E', '', 0], sync] },
+    ]
+    return (await playSequential(lane, { ...scriptOf(), steps }))()
+  }
+  assert.deepEqual(await resultOf(1), ['has a later snapshot'])
+  await assert.rejects(resultOf(2), Failure)
 })
 
 test('generated values may differ between servers, but not from those that the client has received', async () => {

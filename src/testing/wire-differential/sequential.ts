@@ -6,7 +6,7 @@
  */
 import { describeDifference, Failure } from '../differential/failure.ts'
 import { until } from '../wait.ts'
-import { acceptedAs, type Circumstances } from './accepted.ts'
+import { acceptedAs, sinceFixedSnapshot, type Circumstances } from './accepted.ts'
 import type { Responses } from './client.ts'
 import { disconnected, hang, isCompletion, isError, isFatal } from './codec.ts'
 import { compareResponses } from './compare.ts'
@@ -216,6 +216,23 @@ const replayOrders = (played: readonly Played[]): Played[][] =>
     })
   })
 
+/**
+ * Outside a transaction, a Parse before a Flush takes no snapshot (docs/sql-reference.md). If there are such steps, returns the
+ * order in which each directly precedes its session's next step.
+ */
+const lateParseOrders = (played: readonly Played[]): Played[][] => {
+  const order = [...played]
+  for (const one of played) {
+    const own = played.filter(({ step }) => step.session === one.step.session)
+    const [before, next] = [own[own.indexOf(one) - 1], own[own.indexOf(one) + 1]]
+    const wasIdle = before === undefined || before.responses.flat().at(-1)?.startsWith('Z I')
+    if (!next || !wasIdle || !one.step.messages.every(([type]) => 'CPDH'.includes(type))) continue
+    order.splice(order.indexOf(one), 1)
+    order.splice(order.indexOf(next), 0, one)
+  }
+  return order.every((one, at) => one === played[at]) ? [] : [order]
+}
+
 /** Looks for outcomes of the accepted errors that explain everything else that the cluster has done. */
 const explain = async (
   lane: Lane,
@@ -238,7 +255,7 @@ const explain = async (
   throw new Failure(first?.signature ?? '', [...errors, first?.message].join('\n'))
 }
 
-const explainWithReplay = async (
+const explainWithLaterSnapshot = async (
   lane: Lane,
   script: Script,
   played: readonly Played[],
@@ -248,9 +265,9 @@ const explainWithReplay = async (
     return await explain(lane, script, played, actual)
   } catch (thrown) {
     if (!(thrown instanceof Failure)) throw thrown
-    for (const order of replayOrders(played)) {
+    for (const order of [...lateParseOrders(played), ...replayOrders(played)]) {
       const remarks = await explain(lane, script, order, actual).catch(() => [inconclusive])
-      if (!remarks.includes(inconclusive)) return [...remarks, 'has the snapshot of a replay']
+      if (!remarks.includes(inconclusive)) return [...remarks, 'has a later snapshot']
     }
     throw thrown
   }
@@ -290,7 +307,8 @@ export const playSequential = async (lane: Lane, script: Script, gate?: FaultGat
     const failure = isInterrupted ? undefined : compareResponses(step, wanted, one.responses, false)
     if (failure && mayHaveTimedOut(log.history.slice(logged), performance.now() - startMs, failure))
       return endAt('a slow try-lock')
-    mayHaveLaterSnapshot ||= one.followsKill && /repeatable read|serializable/.test(log.history)
+    mayHaveLaterSnapshot ||=
+      sinceFixedSnapshot.test(log.history) && (one.followsKill || lateParseOrders(played).length > 0)
     if (failure !== undefined && mayHaveLaterSnapshot) isInterrupted = true
     else if (failure !== undefined) throw new Failure(failure.signature, `step ${at + 1}, ${failure.message}`)
     if (one.responses.flat().includes(hang)) break
@@ -302,7 +320,7 @@ export const playSequential = async (lane: Lane, script: Script, gate?: FaultGat
   return async () => {
     const rows = player.normalizeRows(await cluster.readEverywhere(selectContents))
     const actual = { responses: played.map(({ responses }) => responses), notifications, rows }
-    if (isInterrupted) return (mayHaveLaterSnapshot ? explainWithReplay : explain)(lane, script, played, actual)
+    if (isInterrupted) return (mayHaveLaterSnapshot ? explainWithLaterSnapshot : explain)(lane, script, played, actual)
     const failure = compareTranscripts(played, expected, actual)
     if (failure !== undefined) throw failure
     return []
