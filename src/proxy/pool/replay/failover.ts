@@ -17,7 +17,7 @@ import { borrowConnection, whileWaiting } from '../session/borrow.ts'
 import { sqlOfFrame } from '../routing/frame-sql.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { frontend, isCopy } from '../session/frames.ts'
-import { ReplayComparison, summaryOf, type NoReplayReason, type RecordedRequest } from './recording.ts'
+import { ReplayComparison, type NoReplayReason, type RecordedRequest } from './recording.ts'
 import { locksLost, lose, openFailed } from './lost-transaction.ts'
 import { reportCommitted } from './committed.ts'
 import { Restorer } from './restorer.ts'
@@ -102,9 +102,9 @@ function whyUnrecoverable(session: PooledSession): AllwriteError | undefined {
   if (session.pinned) return pinnedLostError(session.state.pins)
   if (!session.context.settings.replay) return nodeLostError()
   const { mayHaveCommittedState, recording, request } = session.transaction
-  const mayBeCommitting =
-    recording.noReplayReason === 'commit' && request && summaryOf(request, session.state).mayCommit
-  if (mayHaveCommittedState || (mayBeCommitting && session.mayHaveChangedState))
+  // If the client has not received the tag of a COMMIT, `decide` determines its outcome.
+  const hasJustCommitted = recording.noReplayReason === 'commit' && request?.controlTags.includes('COMMIT')
+  if (mayHaveCommittedState || (hasJustCommitted && session.mayHaveChangedState))
     return stateLostError('the transaction that changed it has committed')
   return undefined
 }

@@ -72,9 +72,11 @@ for (const [earlier, code] of [
   [['COMMIT AND CHAIN', 'CALL code()'], '40001'],
 ] as const) {
   test(`a failover ends a chain's session only if its code has committed: ${earlier.join('; ')}`, async () => {
-    await using bench = await begin('INSERT second')
-    for (const sql of ['BEGIN', ...earlier]) await bench.client.query(sql)
-    await rejects(bench.client.query('INSERT second'), { code })
+    for (const fatal of ['INSERT second', 'COMMIT']) {
+      await using bench = await begin(fatal)
+      for (const sql of ['BEGIN', ...earlier]) await bench.client.query(sql)
+      await rejects(bench.client.query(fatal), { code })
+    }
   })
 }
 
