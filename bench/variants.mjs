@@ -55,7 +55,7 @@ export const buildWithout = (optimization) => {
   const [files, pattern, replacement] = optimizations[optimization]
   for (const file of files) {
     const code = readFileSync(join(root, file), 'utf8')
-    if (code.match(pattern)?.length !== 1) throw new Error(`${file} must match ${pattern} exactly once`)
+    if (code.match(pattern)?.length !== 1) throw new Error(`${file} must match ${String(pattern)} exactly once`)
     writeFileSync(join(root, file), code.replace(pattern, replacement))
   }
   return join(root, 'bin/allwrite')
