@@ -33,7 +33,8 @@ export class Driver {
     this.session = session
     this.features = features
     this.#setsIsolation =
-      !features.has('notify') || ['mode', 'set-config-mode', 'serializable'].some((name) => features.has(name))
+      !(features.has('notify') || features.has('concurrently')) ||
+      ['mode', 'set-config-mode', 'serializable'].some((name) => features.has(name))
     this.#lock = 1 + random.int(1_000_000)
   }
 

@@ -169,7 +169,10 @@ export const statements: Readonly<Record<string, (context: Context) => readonly 
     'create or replace function @.redefined(k int) returns int language sql as ' +
       "$$ insert into @.log values (k, 'redefined') returning id $$",
   ],
-  concurrently: () => ['create index concurrently if not exists ib on @.shape (a)'],
+  // Unlike PostgreSQL's, the cluster's concurrent build leaves no snapshot to the rest of its batch (docs/sql-reference.md).
+  concurrently: ({ setsIsolation }) => [
+    setsIsolation ? 'select count(*) from @.shape' : 'create index concurrently if not exists ib on @.shape (a)',
+  ],
   maintenance: () => ['vacuum (truncate off) @.log', 'analyze @.log'],
   generated: ({ pick, key }) => [
     ['insert into @.numbered (k) values ($1) returning id', key],
