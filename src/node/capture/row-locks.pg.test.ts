@@ -100,6 +100,15 @@ test('no locks are reported if none were taken, and nothing is captured if nothi
   deepEqual(await locksOf('CREATE TEMP TABLE mine AS SELECT 1 AS i', 'SELECT * FROM mine FOR UPDATE'), [])
 })
 
+test('a locked row that is updated and then deleted does not lock its table', async () => {
+  const upsert = 'INSERT INTO t VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET v = 1'
+  deepEqual(await locksOf(upsert, 'DELETE FROM t WHERE id = 1'), [])
+  deepEqual(
+    await locksOf(lock(1, 'SHARE'), lock(2), 'UPDATE t SET id = -1 WHERE id = 1', 'DELETE FROM t WHERE id = -1'),
+    ['update t 2,-,-'],
+  )
+})
+
 test('locks from released savepoints count, and locks from rolled-back ones do not', async () => {
   deepEqual(
     await locksOf(
@@ -160,7 +169,6 @@ test('a locked row is tracked through updates, even to another page or key, and 
   deepEqual(await locksOf(lock(41), `UPDATE t SET body = repeat('x', 7000) WHERE id = 41`), ['update t 41,-,-'])
   deepEqual(await locksOf(lock(42, 'SHARE'), 'UPDATE t SET id = 1042 WHERE id = 42'), ['share t 1042,-,-'])
   deepEqual(await locksOf(lock(43), 'DELETE FROM t WHERE id = 43'), [])
-  deepEqual(await locksOf(lock(44), 'UPDATE t SET v = 1 WHERE id = 44', 'DELETE FROM t WHERE id = 44'), ['all of t'])
 })
 
 test('locks are found on rows that the transaction itself inserted or updated', async () => {

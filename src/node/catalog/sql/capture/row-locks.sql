@@ -120,7 +120,8 @@ END $$;
 --
 -- A row that this transaction has updated since is at the end of its update chain (currtid2). Only FOR KEY SHARE lets
 -- other transactions update the row, after which its ctid may be reused. In that mode, the row at the ctid is accepted
--- only if it carries the lock.
+-- only if it carries the lock. In the other modes, only this transaction can have deleted a row that is gone. Such a
+-- row is omitted, because its changes are stronger than the lock.
 CREATE OR REPLACE FUNCTION allwrite.rows_locked(relation text, shown text, places tid[], modes int[], own xid[]) RETURNS jsonb
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_nestloop = off AS $$
 DECLARE
@@ -140,8 +141,9 @@ BEGIN
       FROM either e JOIN unnest(here.place, here.made, here.locked, here.row) AS h (place, made, locked, row)
         ON h.place = e.spot
      WHERE e.mode > 0 OR h.made = ANY (own) OR h.locked = ANY (own) OR allwrite.in_multixact(h.locked, own))
-  SELECT (SELECT jsonb_agg(DISTINCT n.row) FROM named n),
-         (SELECT count(*) FROM unnest(places) p WHERE p NOT IN (SELECT n.place FROM named n)) INTO result, missing;
+  SELECT (SELECT coalesce(jsonb_agg(DISTINCT n.row), '[]') FROM named n),
+         (SELECT count(*) FROM either e WHERE e.mode = 0 AND e.place NOT IN (SELECT n.place FROM named n))
+    INTO result, missing;
   RETURN CASE WHEN missing = 0 THEN result END;
 END $$;
 
