@@ -17,7 +17,7 @@ import { parseArgs } from 'node:util'
 import { withClient } from '../dist/testing/client.js'
 import { connectTo } from '../dist/testing/cluster-client.js'
 import { median } from './median.mjs'
-import { systems } from './systems.mjs'
+import { systemNamed } from './systems.mjs'
 
 const truncated = Array.from({ length: 10 }, (_, i) => `fixture${i}`)
 const schema = ['item', 'parent', ...truncated].map((name) => `create table ${name} (id serial primary key, v int)`)
@@ -175,9 +175,7 @@ const measure = async ({ client, url, processes }, { count, run }) => {
 }
 
 const printRow = (cells) => console.log(`| ${cells.join(' | ')} |`)
-const names = options.systems.split(',')
-for (const name of names)
-  if (!(name in systems)) throw new Error(`no such system: ${name}; available: ${Object.keys(systems).join(', ')}`)
+const compared = options.systems.split(',').map(systemNamed)
 const sides = []
 const stop = async () => {
   for (const side of sides.splice(0)) {
@@ -187,15 +185,15 @@ const stop = async () => {
 }
 for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => void stop().finally(() => process.exit(1)))
 try {
-  for (const name of names) {
-    const side = await systems[name].start(Number(options.nodes), 'cluster', options.fsync)
+  for (const system of compared) {
+    const side = await system.start(Number(options.nodes), 'cluster', options.fsync)
     sides.push(side)
     side.client = await connectTo(side.url)
     await send(side.client, schema.join(';'), 'insert into item (v) values (1)')
   }
   const header = [
     '',
-    ...names.flatMap((name, i) => [`${systems[name].title}, ms`, 'CPU, ms', ...(i > 0 ? ['ratio'] : [])]),
+    ...compared.flatMap(({ title }, i) => [`${title}, ms`, 'CPU, ms', ...(i > 0 ? ['ratio'] : [])]),
     'bar',
   ]
   printRow(header)

@@ -103,6 +103,11 @@ export const systems = {
   galera: { title: 'Galera', start: startGalera, missing: galeraMissing },
 }
 
+export const systemNamed = (name) => {
+  if (name in systems) return systems[name]
+  throw new Error(`no such system: ${name}; available: ${Object.keys(systems).join(', ')}`)
+}
+
 /**
  * Starts the named systems that are available, and warms up their caches and JIT one at a time.
  * @param {readonly string[]} names
@@ -123,9 +128,7 @@ export const startWarm = async (names, { nodes, ports, size, scripts, warmup }) 
   for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => void stop().finally(() => process.exit(1)))
   try {
     for (const name of names) {
-      const system = systems[name]
-      if (system === undefined)
-        throw new Error(`no such system: ${name}; available: ${Object.keys(systems).join(', ')}`)
+      const system = systemNamed(name)
       const reason = system.missing()
       if (reason !== false) {
         notes.push(`${system.title} skipped: ${reason}.`)
