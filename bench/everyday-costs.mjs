@@ -5,7 +5,7 @@
  *
  *   npm run build && node bench/everyday-costs.mjs [--rows select,truncate] [--rounds 3] [--nodes 2] [--fsync] [--bars]
  *   ALLWRITE_BASELINE=../other/bin/allwrite node bench/everyday-costs.mjs
- *   node bench/everyday-costs.mjs --systems plain,no-deferral,allwrite
+ *   node bench/everyday-costs.mjs --systems plain,no-template,allwrite
  *
  * Without --fsync, only the journal syncs. With --bars, the exit code is 1 if a latency ratio is above its bar. The CPU
  * time includes the other nodes' replay, and the timers that fire during a round.

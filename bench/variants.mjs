@@ -16,7 +16,6 @@ export const optimizations = {
   batching: [sessions, services, 'batching: undefined'],
   'lock-proof': [sessions, /rule\.lockScopeOf\?\.\(name\)/g, 'undefined'],
   // The decisions of ADR 104.
-  deferral: [agent, /mayDefer: \(\) =>/g, '$& false &&'],
   revocation: [sessions, /work\.plainDdlCount > 0/g, 'false'],
   'short-settings': [
     ['src/node/catalog/sql/ddl/session-settings.sql'],

@@ -34,7 +34,6 @@ import type { Helper, HelperConnections } from './coordination/helper-connection
 import type { LeaseServices } from './coordination/lease.ts'
 import type { LockReporter } from './util/lock-reports.ts'
 import type { RemoteWritesSettled } from './coordination/remote-writes.ts'
-import type { Occupancy } from './coordination/occupancy.ts'
 import type { PeerRequests } from './coordination/peer-requests.ts'
 import type { InternalTransactions } from './coordination/internal-transaction.ts'
 import type { Quarantine } from './join/quarantine.ts'
@@ -165,7 +164,6 @@ export interface DatabaseHost extends NodeServices {
   readonly helpers: HelperConnections
   /** The sessions of this database, by the backend's PID. */
   readonly localSessions: ReadonlyMap<number, LocalSession>
-  readonly occupancy: Pick<Occupancy, 'isVacant' | 'beforeLogin'>
   /** Takes over the helper connection that holds locks for another node's transaction. The caller must release it. */
   readonly takeOverLocks: (origin: NodeId, xid: string) => Helper | undefined
   /** Returns the catalog version, which increases with each change. */

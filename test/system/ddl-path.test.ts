@@ -6,7 +6,6 @@ import { withClient } from '#testing/client.ts'
 import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
-import { connectBypassingAgent } from '#testing/private-server.ts'
 
 const skip = needsCluster
 let cluster: Cluster
@@ -33,16 +32,11 @@ const migrate = async (client: Client): Promise<void> => {
   await client.query(`alter table t${serial} add foreign key (parent) references parent`)
 }
 
-test('a node locks tables for DDL only when its first client logs in', { skip }, async (context) => {
-  const server = await connectBypassingAgent(cluster, 2)
-  context.after(() => server.end())
+test('the first client of a node waits for DDL that began before its login', { skip }, async () => {
   await origin.query('insert into parent select from generate_series(1, 3)')
   await origin.query('begin; truncate parent restart identity; insert into parent default values')
-  const helpers = `select count(*)::int from pg_stat_get_activity(null) where application_name = 'allwrite table locks'`
-  assert.equal(await value(server, helpers), 0)
   await withClient(cluster.urlOf(2), async (late) => {
     await assert.rejects(late.query(`set local lock_timeout = 1; select from parent`), { code: '55P03' })
-    assert.equal(await value(server, helpers), 1)
     await origin.query('commit')
     assert.deepEqual(await value(late, 'select array_agg(id) from parent'), [1])
     await late.query('insert into parent default values')

@@ -132,7 +132,6 @@ export class Connections {
       },
     }
     const releases = [link.serve(id, { ...session, ...connection }), database.retain(), member.leave]
-    releases.push(entered.database.occupancy.connect(request.user))
     if (pooled && !replication) releases.push(connectionRows.keep(pooled))
     this.#open.set(control, request)
     return { session: id, database: database.id, memory: status.memory }

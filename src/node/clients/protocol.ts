@@ -99,7 +99,7 @@ export interface NodeService
   awsConfig(): AwsConfig | undefined
   readonly queryRoles: Query
   readonly queryTickets: Query
-  enterDatabase(name: string, user: string): Promise<boolean>
+  enterDatabase(name: string): Promise<boolean>
   isReadOnly(user: string, database: string): boolean
   enterPinned(binding: Binding & { readonly kind: 'pinned' }): Promise<number>
   leavePinned(stay: number): void

@@ -154,7 +154,7 @@ const delegationsOf = ({ running, secrets, awsConfig }: SessionsOptions, connect
     isServing: () => nodeApi.serving,
     secrets,
     awsConfig,
-    enterDatabase: async (name, user) => (await databases.enter(name, user)) !== undefined,
+    enterDatabase: async (name) => (await databases.enter(name)) !== undefined,
     isReadOnly: (user, database) => databases.defaults.isReadOnly(user, database),
     databaseResult: databases.result,
     enterPinned: (binding) => connections.enterPinned(binding),

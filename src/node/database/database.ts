@@ -39,7 +39,6 @@ import { queryOf } from '../server/server.ts'
 import { openDatabaseNumbers, type DatabaseNumbers } from '../util/shared-state.ts'
 import type { Query } from '../util/query.ts'
 import { createHelperConnections, type NumberAllocator } from '../coordination/helper-connections.ts'
-import { Occupancy } from '../coordination/occupancy.ts'
 import type { DatabaseHooks, DatabaseHost, Feature, LocalSession } from '../feature.ts'
 import { openReservations } from '../reservations/reservations.ts'
 import { firstResult, groupHooks, type HookLists } from '../util/hooks.ts'
@@ -79,7 +78,6 @@ export interface Database extends DatabaseIdentity {
   readonly numbers: DatabaseNumbers
   /** See {@link DatabaseHost.localSessions}. The code that accepts clients maintains it. */
   readonly localSessions: Map<number, LocalSession>
-  readonly occupancy: Occupancy
   readonly applier: SqlApplier
   /** Starts the commands that DDL has journaled. @param resumed true if they may have begun before a restart */
   startCommands(resumed: boolean): Promise<void>
@@ -129,7 +127,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
 }
 
 /** The control connection and the state that all parts of a database share. */
-interface Core extends Pick<Database, 'query' | 'schema' | 'numbers' | 'localSessions' | 'occupancy'> {
+interface Core extends Pick<Database, 'query' | 'schema' | 'numbers' | 'localSessions'> {
   readonly context: DatabaseContext
   readonly identity: DatabaseIdentity
   /** The user name with which the apply worker connects to the publisher. */
@@ -186,20 +184,7 @@ async function openCore(context: DatabaseContext, identity: DatabaseIdentity): P
     await enableFormats(admin, current)
     clusterVersion = current
   }
-  return {
-    context,
-    identity,
-    user,
-    admin,
-    query,
-    numbers,
-    localSessions,
-    occupancy: new Occupancy(context.now),
-    schema,
-    state,
-    onLost,
-    followClusterVersion,
-  }
+  return { context, identity, user, admin, query, numbers, localSessions, schema, state, onLost, followClusterVersion }
 }
 
 async function openApplier({ context, schema, state }: Core, client: pg.Client, origin: string): Promise<SqlApplier> {
@@ -283,7 +268,6 @@ function openFeatures(core: Core, { applier, helpers, connect }: Appliers, sessi
     helpers,
     takeOverLocks: (from, xid) => helpers.of(firstResult(hookLists.yieldLocks, from, xid) ?? 0),
     localSessions,
-    occupancy: core.occupancy,
     catalogState: () => schema.reloads,
     onCatalogChanged(table) {
       const reported: SchemaChanges =
@@ -557,7 +541,6 @@ function assembleDatabase(parts: Parts): Database {
     schema,
     numbers,
     localSessions,
-    occupancy: parts.core.occupancy,
     applier,
     async startCommands(resumed) {
       for (const hook of hookLists.startCommands) await hook(resumed)

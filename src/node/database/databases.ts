@@ -39,10 +39,9 @@ export interface Databases {
   /**
    * Returns a database, ready for a client's session. Returns undefined if no database of this name existed in the
    * cluster at the time of the call. Waits while the database is closed for a change.
-   * @param user the role that is logging in
    * @throws AllwriteError unavailable if it was closed again meanwhile, or 55000 if it disallows connections
    */
-  enter(name: string, user?: string): Promise<EnteredDatabase | undefined>
+  enter(name: string): Promise<EnteredDatabase | undefined>
   /** Returns a database that a client has entered, if it is still open. */
   entered(name: string): EnteredDatabase | undefined
   result: DatabaseCommands['result']
@@ -186,13 +185,12 @@ export const openDatabases = async (
       live = true
       for (const database of open.values()) await database.live()
     },
-    async enter(name, user) {
+    async enter(name) {
       for (const waiting of shut.values()) if (waiting.name === name) await waiting.over.promise
       if (named(name) === undefined) await lookUp(name)
       const database = named(name)
       if (database === undefined) return undefined
       const sessions = await (await database.sessions()).serve()
-      if (user !== undefined) await database.occupancy.login(user)
       if (open.get(database.id) !== database)
         throw new AllwriteError('unavailable', `database "${name}" is being changed`, { hint: 'Try again.' })
       return { database, sessions }

@@ -18,6 +18,3 @@ export const subscriptionsMax = 16
  * addition to the agent's.
  */
 export const userSlotsMax = 16
-
-/** authentication_timeout of PostgreSQL. */
-export const loginMsMax = 60_000

@@ -101,7 +101,7 @@ export const routes: Readonly<Record<string, Route>> = {
     },
     wasTaken: ({ bySql }) => bySql,
   },
-  // A node without clients defers the table locks of DDL. Its first client then writes.
+  // A node has no clients while another runs DDL. Its first client then writes.
   'vacant-node': {
     weight: 3,
     make: ({ random, nodes, write, schemaChange }) => {

@@ -22,7 +22,7 @@ export interface Profile {
   /** Whether nodes apply each other's commits late. */
   readonly lags?: boolean
   readonly writesOnAllNodes?: boolean
-  /** Whether the tester writes on every node between scripts, and leaves the nodes without clients during them (ADR 104). */
+  /** Whether the tester writes on every node between scripts, and leaves the nodes without clients during them. */
   readonly vacatesNodes?: boolean
   readonly fault?: FaultKind
 }

@@ -76,7 +76,7 @@ export interface LoginContext extends Admission {
    * Prepares a database for a session. Returns false if it does not exist. @throws AllwriteError if it is currently
    * unavailable
    */
-  readonly enterDatabase: (name: string, user: string) => Promise<boolean>
+  readonly enterDatabase: (name: string) => Promise<boolean>
   /** Returns the default of `default_transaction_read_only` for a role in a database. Without it, the default is off. */
   readonly isReadOnly?: (user: string, database: string) => boolean
   /** Internal roles that clients may not log in as. */
@@ -222,7 +222,7 @@ const startSession = async (
   try {
     if (!context.admit(accepted))
       throw new AllwriteError('unavailable', 'sorry, too many clients already', { sqlState: '53300' })
-    await checkDatabase(startup, context)
+    await checkDatabase(startup.database, context)
     const { binding } = channel
     const reader = binding?.kind === 'reader'
     const {
@@ -392,8 +392,8 @@ const isOfProxy = ({ user, database, settings }: StartupMessage, { vouchKeys }: 
   return vouchKeys().some((key) => verifyProxyToken(key, { user, database, connection }, proxyToken, Date.now()))
 }
 
-const checkDatabase = async ({ database: asked, user }: StartupMessage, context: LoginContext): Promise<void> => {
-  if (!(await context.enterDatabase(asked, user)))
+const checkDatabase = async (asked: string, context: LoginContext): Promise<void> => {
+  if (!(await context.enterDatabase(asked)))
     throw new AllwriteError('protocol', `database "${asked}" does not exist`, { sqlState: '3D000' })
 }
 

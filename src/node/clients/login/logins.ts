@@ -13,9 +13,11 @@
 import { setMaxListeners } from 'node:events'
 import type { Socket } from 'node:net'
 import { createPreAuthLimit } from '../../../login/pre-auth-limit.ts'
-import { loginMsMax } from '../../util/limits.ts'
 import type { NodeNumbers } from '../../util/shared-state.ts'
 import { login, type LoginContext, type SessionStart } from './login.ts'
+
+/** authentication_timeout of PostgreSQL. */
+const loginMsMax = 60_000
 
 /**
  * Returns the pre-authentication limit: two connections per session, plus spares for sending rejection errors and for

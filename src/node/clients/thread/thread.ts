@@ -72,7 +72,7 @@ export const startSessionThread = async (
     drained: () => node.callSync('isDrained'),
     lookupRole: async (name) => roleOf((await node.call('queryRoles', roleRecordSql('$1'), [name]))[0]?.['record']),
     socketPath: options.socketPath,
-    enterDatabase: (name, user) => node.call('enterDatabase', name, user),
+    enterDatabase: (name) => node.call('enterDatabase', name),
     isReadOnly: (user, database) => node.callSync('isReadOnly', user, database),
     reservedRoles: new Set([agentRole]),
     mockSecret: keys.mockSecret,

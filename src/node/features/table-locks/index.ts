@@ -7,9 +7,6 @@ import { createTableLocks } from './table-locks.ts'
 const stillLocksSql = `SELECT FROM pg_lock_status() l
   WHERE l.pid = $1 AND l.relation = ANY ($2::oid[]) AND l.mode = 'AccessExclusiveLock' LIMIT 1`
 
-/** A node that lags by more journal entries makes the DDL wait for it, because a login would have to wait instead. */
-const deferringLagMax = 24
-
 export const tableLocks: Feature = {
   builtinSql: sqlFile('features/table-locks/schema.sql', { aboutTables: tableLockUpcall }),
   open(host) {
@@ -24,7 +21,6 @@ export const tableLocks: Feature = {
       after: callLater,
       others: () => host.topology().others.filter(host.topology().awaits),
       isAwaitedBy: (origin) => host.topology().isAwaitedBy(origin),
-      mayDefer: () => host.occupancy.isVacant && order.read - order.applied <= deferringLagMax,
       acquireHelper: () => helpers.acquire(),
       releaseHelper: (helper) => helpers.release(helper),
       whenApplied: (position) => order.whenApplied(position),
@@ -44,7 +40,6 @@ export const tableLocks: Feature = {
       onError,
     })
     const stopWatching = order.watch((certified) => locks.handleEntry(certified))
-    host.occupancy.beforeLogin(() => locks.remoteLocks.takeDeferred())
     host.lockReporters.add(locks.remoteLocks.lockReports)
     host.onClose(() => {
       host.lockReporters.delete(locks.remoteLocks.lockReports)

@@ -11,7 +11,7 @@ import type { LockingConnection } from '../../coordination/helper-connections.ts
 const locker = '2/1/1'
 
 /** Creates remote table locks with one helper connection, on a node that stays at applied position 1. */
-const remoteLocksWith = (parts: Partial<LockingConnection>, mayDefer = false) => {
+const remoteLocksWith = (parts: Partial<LockingConnection>) => {
   const done: string[] = []
   const does = (what: string): Promise<void> => Promise.resolve(void done.push(what))
   const helper: LockingConnection = {
@@ -27,7 +27,6 @@ const remoteLocksWith = (parts: Partial<LockingConnection>, mayDefer = false) =>
     releaseHelper: () => void does('dismiss'),
     whenApplied: (at) => (at <= 1 ? Promise.resolve() : deferred<void>().promise),
     answer: (_locker, round, say) => void does(`${say} ${round}`),
-    mayDefer: () => mayDefer,
     isRequestedBefore: () => false,
     now: () => 0,
     after(_ms, run) {
@@ -76,24 +75,4 @@ test('a record is not applied on a helper connection that was released while the
   await turn()
   deepEqual(remoteLocks.apply(position(2), [record]), undefined)
   deepEqual(done, ['lock 1 t', 'have 1', 'rollback', 'dismiss'])
-})
-
-test('a node without clients acknowledges at once, and locks the tables before its next login completes', async () => {
-  const { remoteLocks, want, done } = remoteLocksWith({}, true)
-  await want(1, '1 t')
-  deepEqual(done, ['have 1'])
-  await remoteLocks.takeDeferred()
-  deepEqual(done, ['have 1', 'lock 1 t', 'have 1'])
-})
-
-test('a login waits for the replay of DDL that has committed without its locks, but not for DDL that was rolled back', async () => {
-  for (const commits of [true, false]) {
-    const { remoteLocks, want, done } = remoteLocksWith({}, true)
-    await want(2, '1 t')
-    void remoteLocks.takeDeferred().then(() => done.push('login'))
-    if (commits) remoteLocks.committed(nodeId(2), makeRecord({ xid: 5, schemaChange: true }), position(3))
-    else remoteLocks.handleRelease(locker)
-    await turn()
-    deepEqual(done, commits ? ['have 2'] : ['have 2', 'login'])
-  }
 })

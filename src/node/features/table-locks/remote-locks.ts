@@ -5,8 +5,6 @@
  *
  * A certified writeset ordered before the DDL preempts these locks. They are then requested again.
  *
- * If the database has no client on this node, a request is acknowledged at once, and its locks are deferred until a login.
- *
  * If several transactions request the same table, every node grants it in journal order, so they cannot deadlock over
  * it.
  *
@@ -36,8 +34,6 @@ export interface RemoteLocksOptions {
    */
   readonly acquireHelper: () => Promise<LockingConnection | undefined>
   readonly releaseHelper: (helper: LockingConnection) => void
-  /** Returns true if no client can use a table before {@link RemoteLocks.takeDeferred} has resolved. */
-  readonly mayDefer: () => boolean
   /** Resolves when the entries before this position have been applied. */
   readonly whenApplied: (position: Position) => Promise<void>
   readonly answer: (locker: LockerId, round: number, say: 'have' | 'wait' | 'deadlock') => void
@@ -58,8 +54,6 @@ interface RemoteLock extends IncomingRequest {
   round: number
   /** Whether the locks of the latest round are held. */
   held: boolean
-  /** Set if the request was acknowledged without its locks. They are `due` once a login waits for them. */
-  debt: 'deferred' | 'due' | undefined
   helper: LockingConnection | undefined
   /** Whether the helper connection is in a transaction and may hold some of the locks. */
   begun: boolean
@@ -74,8 +68,6 @@ export interface RemoteLocks {
   /** Handles a lock request from another node's transaction. */
   handleRequest(message: Extract<TableLockMessage, { say: 'want' }>, at: Position): void
   handleRelease(locker: LockerId): void
-  /** Resolves when the tables of each acknowledged request are locked, or its transaction has been applied or rolled back. */
-  takeDeferred(): Promise<void>
   /** Releases a node's uncertified requests after its agent has restarted. */
   forget(node: NodeId): void
   /** Re-evaluates waiting requests after a local session's request has ended. */
@@ -118,8 +110,6 @@ const codeOf = (error: unknown): string => (error instanceof Error && 'code' in 
 export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
   const remoteLocks = new IncomingRequests<RemoteLock>((remoteLock) => end(remoteLock))
   const records = new WeakMap<WritesetRecord, RemoteLock>()
-  /** The position of the last record that committed without its acknowledged locks. */
-  let unlockedAt: Position | undefined
 
   /** Resolves when any remote lock may have work to do. */
   let changed = deferred<void>()
@@ -192,7 +182,6 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
     )
       return
     remoteLock.held = true
-    remoteLock.debt = undefined
     wake()
     options.answer(locker, round, 'have')
   }
@@ -214,8 +203,7 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
       while (!remoteLock.over) {
         const queued = !remoteLock.held && isQueuedAfterOthers(remoteLock)
         if (remoteLock.preemption !== undefined || (queued && remoteLock.begun)) await releaseLocks(remoteLock)
-        else if (remoteLock.held || queued || remoteLock.early > 0 || remoteLock.debt === 'deferred')
-          await changed.promise
+        else if (remoteLock.held || queued || remoteLock.early > 0) await changed.promise
         else if (remoteLock.helper === undefined) await acquireHelper(remoteLock)
         else await lock(remoteLock, remoteLock.helper)
       }
@@ -274,7 +262,6 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
           round: 0,
           renewedAt: 0,
           held: false,
-          debt: options.mayDefer() ? 'deferred' : undefined,
           helper: undefined,
           begun: false,
           early: 0,
@@ -287,7 +274,7 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
       remoteLock.renewedAt = options.now()
       remoteLock.xid = xid
       if (remoteLock.round === round) {
-        if (!remoteLock.held) options.answer(locker, round, remoteLock.debt === 'deferred' ? 'have' : 'wait')
+        if (!remoteLock.held) options.answer(locker, round, 'wait')
         return
       }
       remoteLock.round = round
@@ -297,15 +284,7 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
       for (const table of tables) remoteLock.tables.add(table)
       preemptLater(remoteLock)
       waitForPosition(remoteLock, at).catch(options.onError)
-      if (remoteLock.debt === 'deferred') options.answer(locker, round, 'have')
       if (isNew) void keep(remoteLock)
-    },
-    async takeDeferred() {
-      const owed = [...remoteLocks.values()].filter(({ debt }) => debt !== undefined)
-      for (const remoteLock of owed) remoteLock.debt = 'due'
-      wake()
-      while (owed.some(({ debt, over }) => debt !== undefined && !over)) await changed.promise
-      if (unlockedAt !== undefined) await options.whenApplied(unlockedAt)
     },
     handleRelease(locker) {
       const remoteLock = remoteLocks.get(locker)
@@ -318,7 +297,6 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
       const remoteLock = ofTransaction(origin, String(record.xid))
       if (remoteLock === undefined) return undefined
       remoteLock.certified = true
-      if (remoteLock.debt !== undefined) unlockedAt = at
       if (remoteLock.held) records.set(record, remoteLock)
       else end(remoteLock)
       // A speculative apply commits the record without a call of `apply`.

@@ -94,7 +94,6 @@ interface Node {
   whenApplied(at: number): Promise<void>
   /** The sessions by PID. An aborted session notices the abort at its next wait. */
   readonly sessions: Map<number, { aborted: boolean; readonly use: Use; submitted: boolean }>
-  login(): Promise<void>
   stop(): void
 }
 
@@ -105,7 +104,6 @@ const startNode = (cluster: Cluster, node: NodeId): Node => {
   const sessions: Node['sessions'] = new Map()
   let applied = 0
   let keepers = 1000
-  let isVacant = true
   const onError = (error: unknown): void => void cluster.errors.push(error)
   const whenApplied = async (at: number): Promise<void> => {
     if (applied < at) await world.waitForStep(agent, () => applied >= at)
@@ -163,7 +161,6 @@ const startNode = (cluster: Cluster, node: NodeId): Node => {
       })
     },
     releaseHelper: () => undefined,
-    mayDefer: () => isVacant,
     whenApplied,
     listening: () => true,
     appendAdvisory: (bytes) => cluster.note(node, bytes),
@@ -228,11 +225,7 @@ const startNode = (cluster: Cluster, node: NodeId): Node => {
   }
   judge().catch(onError)
   execute().catch(onError)
-  const login = (): Promise<void> => {
-    isVacant = false
-    return locks.remoteLocks.takeDeferred()
-  }
-  return { locks, server, login, applied: () => applied, whenApplied, sessions, stop: () => world.drop(agent) }
+  return { locks, server, applied: () => applied, whenApplied, sessions, stop: () => world.drop(agent) }
 }
 
 /** The value that `openUpcall` returns next. */
@@ -308,13 +301,9 @@ const run = async (seed: number): Promise<Cluster['tally']> => {
   let pids = 10
   let clients = 0
   for (const [index, node] of nodes.entries()) {
-    // The last node gets its first clients while the others run DDL.
-    const vacantEntries = index === 2 ? world.random(20) : 0
     for (const use of ['change', 'change', 'read', 'read', 'write'] as const) {
       const client = async (): Promise<void> => {
         clients += 1
-        await world.waitForStep({}, () => cluster.journal.length >= vacantEntries)
-        await node.login()
         for (let i = 0; i < 3; i++) await transact(cluster, node, nodeId(index + 1), use, () => (pids += 1))
         clients -= 1
       }

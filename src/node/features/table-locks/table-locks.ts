@@ -53,7 +53,7 @@ const settledMsMax = 300
 export interface TableLocksOptions
   extends
     Pick<LockRequestsOptions, 'others' | 'now' | 'after'>,
-    Pick<RemoteLocksOptions, 'acquireHelper' | 'releaseHelper' | 'mayDefer' | 'whenApplied' | 'onError'> {
+    Pick<RemoteLocksOptions, 'acquireHelper' | 'releaseHelper' | 'whenApplied' | 'onError'> {
   readonly node: NodeId
   readonly incarnation: Incarnation
   readonly database: DatabaseId
@@ -74,7 +74,7 @@ export interface TableLocksOptions
 
 export interface TableLocks {
   /** The locks held here on behalf of other nodes. */
-  readonly remoteLocks: Pick<RemoteLocks, 'has' | 'apply' | 'yield' | 'preempt' | 'takeDeferred' | 'lockReports'>
+  readonly remoteLocks: Pick<RemoteLocks, 'has' | 'apply' | 'yield' | 'preempt' | 'lockReports'>
   /** Must be called for every certified entry, in order. */
   handleEntry(certified: CertifiedEntry): void
   /** Handles a notice from a session's backend. Returns false if it is not a table lock upcall. */
