@@ -8,6 +8,7 @@ export const createRoles = `
   set local scram_iterations = 1;
   create role wire_app login password 'wire';
   create role wire_other in role pg_read_all_data, pg_write_all_data role wire_app;
+  create role wire_café in role wire_other role wire_app;
   grant create on database postgres to wire_app`
 
 /** Restores the objects that scripts change with DDL. */

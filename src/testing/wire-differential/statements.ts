@@ -83,7 +83,11 @@ export const statements: Readonly<Record<string, (context: Context) => readonly 
     `set ${pick('client_encoding =', 'names')} '${pick('UTF8', ...encodings)}'`,
     `${pick('reset', 'show')} client_encoding`,
   ],
-  role: ({ pick }) => [`set ${pick('', 'local ')}role wire_other`, 'reset role', 'select current_user, session_user'],
+  role: ({ pick }) => [
+    `set ${pick('', 'local ')}role ${pick('wire_other', String.raw`U&"wire_caf\00e9"`)}`,
+    'reset role',
+    'select current_user, session_user',
+  ],
   mode: ({ pick }) => [
     `set session characteristics as transaction ${pick('read only', 'read write')}`,
     `set default_transaction_isolation = '${pick('repeatable read', 'read committed')}'`,

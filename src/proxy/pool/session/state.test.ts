@@ -95,3 +95,12 @@ test('settings are changed as the login role, even if both sessions have set the
     'SET ROLE "r"',
   ])
 })
+
+test('the name of a role is sent before the encoding of its session is restored', () => {
+  const wants = new Map(Object.entries({ role: 'café', client_encoding: 'LATIN1' }))
+  deepEqual(settingChanges(new Map(), wants), [
+    `SET "client_encoding" TO 'UTF8'`,
+    'SET ROLE "café"',
+    `SET "client_encoding" TO 'LATIN1'`,
+  ])
+})

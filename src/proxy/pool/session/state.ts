@@ -168,7 +168,8 @@ export function settingChanges(has: ReadonlyMap<string, string>, wants: Readonly
   return [
     `SET ${settingName(encodingName)} TO 'UTF8'`,
     ...differences(inUtf8(has), inUtf8(wants)),
-    ...differences(inUtf8(wants), wants),
+    // Every role may set the encoding, and the role's name could not be sent after it.
+    ...differences(inUtf8(new Map()), new Map([...wants].filter(([name]) => name === encodingName))),
   ]
 }
 
