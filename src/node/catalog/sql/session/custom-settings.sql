@@ -18,6 +18,25 @@ BEGIN
     UNION VALUES ('allwrite.sequence_values'), ('allwrite.exact_output') ORDER BY 1));
 END $$;
 
+-- Returns the bytes in use in TopTransactionContext. They include the active snapshots, whose size depends on the number
+-- of running transactions. This function is STABLE so that it takes no snapshot of its own.
+CREATE OR REPLACE FUNCTION allwrite.transaction_bytes() RETURNS bigint
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+  -- The context is among the first of thousands of rows.
+  RETURN (SELECT m.used_bytes FROM pg_catalog.pg_get_backend_memory_contexts() m
+           WHERE m.name OPERATOR(pg_catalog.=) 'TopTransactionContext' LIMIT 1);
+END $$;
+
+-- Runs RESET ALL inside an expression, and returns its argument.
+CREATE OR REPLACE FUNCTION allwrite.then_reset_all(result bigint) RETURNS bigint
+LANGUAGE plpgsql VOLATILE AS $$
+BEGIN
+  RESET ALL;
+  RETURN result;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.transaction_bytes(), allwrite.then_reset_all(bigint) FROM PUBLIC;
+
 -- Returns true if the session has set a setting that is not named in `known`. Changes nothing.
 CREATE OR REPLACE FUNCTION allwrite.has_other_settings(known text[]) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER AS $$
@@ -34,12 +53,8 @@ BEGIN
         setting := pg_catalog.set_config(setting, NULL, true);
       END IF;
     END LOOP;
-    -- One statement takes both measurements, so that its own allocations are the same in both. The context is among the
-    -- first of thousands of rows.
-    FOR pass IN 1..2 LOOP
-      used[pass] := (SELECT m.used_bytes FROM pg_catalog.pg_get_backend_memory_contexts() m WHERE m.name OPERATOR(pg_catalog.=) 'TopTransactionContext' LIMIT 1);
-      RESET ALL;
-    END LOOP;
+    -- One statement takes both measurements, so that both include the same snapshot.
+    used := ARRAY[allwrite.then_reset_all(allwrite.transaction_bytes()), allwrite.transaction_bytes()];
     RAISE SQLSTATE 'AW0RB';
   EXCEPTION WHEN SQLSTATE 'AW0RB' THEN
     RETURN (pg_catalog.abs(used[2] OPERATOR(pg_catalog.-) used[1]) OPERATOR(pg_catalog.<) saved_bytes_min) IS NOT TRUE;
