@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import type pg from 'pg'
+import { withClient } from '#testing/client.ts'
 import { startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { fieldsOf } from '#testing/errors.ts'
@@ -219,3 +220,48 @@ test('a session writes to the temporary table that a function created for it', a
   assert.equal((await ask('select at from moment where id = 1')).rows[0].at, 'all 11')
   await client.query('drop table pg_temp.moment')
 })
+
+/** Runs a test on a new session. `warm` makes the node batch the session's next write. */
+const batched = (work: (client: pg.Client, warm: () => Promise<void>) => Promise<void>): Promise<void> =>
+  withClient(cluster.urlOf(1), async (client) => {
+    const warm = async (): Promise<void> => {
+      for (let i = 0; i < 12; i++) await client.query('delete from typed where id = $1', [0])
+    }
+    await ask('drop table if exists typed; create table typed (id int primary key, a int, at timestamptz)')
+    await warm()
+    await work(client, warm)
+  })
+
+test('an unnamed statement is parsed again each time', () =>
+  batched(async (client, warm) => {
+    const insert = "insert into typed values ($1, $2, 'now') returning *"
+    const [first] = (await client.query(insert, [1, '007'])).rows
+    await ask('alter table typed alter a type text, add b int default 3')
+    await warm()
+    const [second] = (await client.query(insert, [2, '007'])).rows
+    assert.deepEqual([first.a, second.a, second.b, second.at > first.at], [7, '007', 3, true])
+  }))
+
+test('a prepared statement keeps its parameter types and its columns across DDL', () =>
+  batched(async (client, warm) => {
+    const keyed = { name: 'keyed', text: 'insert into typed (id, a) values ($1, $2) returning id' }
+    const whole = { name: 'whole', text: 'insert into typed (id) values ($1) returning *' }
+    await client.query({ ...keyed, values: [1, 1] })
+    for (const id of [2, 3]) await client.query({ ...whole, values: [id] })
+    await ask('alter table typed alter a type text')
+    await warm()
+    await client.query({ ...keyed, values: [4, '007'] })
+    await assert.rejects(client.query({ ...whole, values: [5] }), { code: '0A000' })
+    assert.deepEqual((await ask('select id, a from typed where id > 3')).rows, [{ id: 4, a: '7' }])
+  }))
+
+test('a deferred foreign key is not checked before a cascade has deleted its rows', () =>
+  batched(async (client, warm) => {
+    await ask(`create table project (id int primary key, org int references typed on delete cascade);
+      create table task (project int references project on delete cascade, org int references typed initially deferred);
+      insert into typed values (1); insert into project values (1, 1); insert into task values (1, 1)`)
+    await warm()
+    assert.equal((await client.query('delete from typed where id = $1', [1])).rowCount, 1)
+    await assert.rejects(client.query('insert into task values (null, $1)', [1]), { code: '23503' })
+    await ask('drop table task, project')
+  }))

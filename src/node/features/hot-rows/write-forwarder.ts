@@ -78,6 +78,8 @@ export class WriteForwarder implements WriteForwarding {
     const { core } = member
     // The pool routes its clients to the affinity node itself, and counts their transactions under its own IDs.
     if (core.pooled !== undefined || core.options.keys === undefined) return undefined
+    // The other node would commit before this one could compare the columns.
+    if (member.checksColumns) return undefined
     const { affinity, nodeApi, now } = this.#options
     // Without a hot table, the statement is only counted.
     if (now() >= this.#shared.get('hotUntilMs')) {

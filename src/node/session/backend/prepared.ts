@@ -35,8 +35,8 @@ export class PreparedBatch {
 
 export class AgentPreparedStatements {
   readonly #names: StatementNames
-  /** Statements by parameter types and SQL. */
-  readonly #known = new Map<string, Statement>()
+  /** Statements by their original, or by parameter types and SQL. */
+  readonly #known = new Map<number | string, Statement>()
   #asOf = 0
   #count = 0
 
@@ -44,11 +44,15 @@ export class AgentPreparedStatements {
     this.#names = names
   }
 
-  /** Adds a Bind of the unnamed portal, preceded by a Parse if the statement is not prepared yet. */
-  bind(sql: Buffer, types: Buffer, rest: Buffer, batch: PreparedBatch): void {
+  /**
+   * Adds a Bind of the unnamed portal, preceded by a Parse if the statement is not prepared yet.
+   * @param original identifies the client's prepared statement that this one copies. Equal SQL is not enough, because
+   * Parse fixes the result's types and literals such as 'now'
+   */
+  bind(sql: Buffer, types: Buffer, rest: Buffer, batch: PreparedBatch, original?: number): void {
     // DISCARD ALL or DEALLOCATE ALL may have run.
     if (this.#asOf !== this.#names.forgotten) this.forget()
-    const key = types.toString('latin1') + sql.toString('latin1')
+    const key = original ?? types.toString('latin1') + sql.toString('latin1')
     let statement = this.#known.get(key)
     if (statement === undefined) {
       if (this.#known.size >= preparedMax) this.#closeOldest(batch)

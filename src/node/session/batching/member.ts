@@ -5,7 +5,7 @@
  * @module
  */
 import { noParameters } from '../../../wire/pgwire/batches.ts'
-import { typeByte } from '../../../wire/pgwire/frames.ts'
+import { backendType, typeByte } from '../../../wire/pgwire/frames.ts'
 import { parseComplete, readBind, readExecute, readParse, readTarget } from '../../../wire/pgwire/messages.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { batchTypes } from '../protocol/batch.ts'
@@ -14,6 +14,8 @@ import { announcedBytesMax } from '../transaction/commit.ts'
 import type { ClassifiedStatement, WriteStatement } from '../../statement/contract.ts'
 import { announceCommit, reportCommit } from '../protocol/pool-reports.ts'
 import { decodeAndClassify } from '../protocol/decode-sql.ts'
+import type { StatementDescription } from '../protocol/names.ts'
+import { columnsOf } from './description.ts'
 
 /**
  * The largest response of a batched statement, in bytes, since it is buffered until the commit. A statement with a
@@ -30,19 +32,22 @@ export class BatchedStatement {
   readonly statement: WriteStatement
   /** The catalog version under which the statement was found eligible for batching. */
   readonly catalogState: number
-  /** The SQL and the declared parameter types, encoded as in a Parse message. */
+  /** The SQL, encoded as in a Parse message. */
   readonly sql: Buffer
-  readonly types: Buffer
-  /** True if the same SQL is likely to recur, so that a prepared statement is worthwhile. */
-  readonly lasting: boolean
+  /** The name of the client's prepared statement, if an earlier request has parsed it. */
+  readonly preparedAs: string | undefined
+  /** What the client's own backend has fixed for that statement. It must be set before the statement runs. */
+  description: StatementDescription | undefined
   /** The part of the Bind message after the statement name. */
   readonly values: Buffer
   /** True if the client expects a row description. */
   readonly describes: boolean
   /** The number of client frames after the first that this response also covers. */
   readonly more: number
+  readonly #declaredTypes: Buffer
   readonly #simple: boolean
   readonly #parses: boolean
+  #hasOtherColumns = false
   #answer: Buffer[] = []
   #bytes = 0
   /** The pooled connection's transaction count once this statement has committed. */
@@ -53,8 +58,8 @@ export class BatchedStatement {
     this.statement = parts.statement
     this.catalogState = core.options.catalogState()
     this.sql = parts.sql
-    this.types = parts.types
-    this.lasting = parts.lasting
+    this.#declaredTypes = parts.types
+    this.preparedAs = parts.preparedAs
     this.values = parts.values
     this.describes = parts.describes
     this.more = parts.more
@@ -62,17 +67,32 @@ export class BatchedStatement {
     this.#parses = parts.parses
   }
 
+  /** The parameter types, encoded as in a Parse message. */
+  get types(): Buffer {
+    return this.description?.parameters ?? this.#declaredTypes
+  }
+
+  /** True if the executing backend must describe the result, so that {@link take} can compare it with the client's. */
+  get checksColumns(): boolean {
+    return this.preparedAs !== undefined && this.statement.returnsRows
+  }
+
   /** Resets the response before each attempt. */
   begin(): void {
     this.#answer = this.#parses ? [parseComplete] : []
     this.#bytes = 0
     this.#count = undefined
+    this.#hasOtherColumns = false
   }
 
   /** Adds a backend message, or part of one, to the response. */
   take(kind: number, buffer: Buffer, start: number, end: number): void {
     // The response to a Query has no BindComplete or NoData.
     if (this.#simple && (kind === bindComplete || kind === noData)) return
+    if (kind === backendType.description && this.checksColumns) {
+      this.#hasOtherColumns = columnsOf(buffer.subarray(start, end)) !== this.description?.columns
+      if (!this.describes) return
+    }
     this.#bytes += end - start
     if (this.#bytes <= responseBytesMax) this.#answer.push(buffer.subarray(start, end))
   }
@@ -82,8 +102,9 @@ export class BatchedStatement {
     this.#answer.push(error)
   }
 
-  get tooLong(): boolean {
-    return this.#bytes > responseBytesMax
+  /** True if the response is too long, or if DDL has changed the columns that the client expects. */
+  get mustRunAlone(): boolean {
+    return this.#bytes > responseBytesMax || this.#hasOtherColumns
   }
 
   /**
@@ -106,7 +127,7 @@ export interface BatchedStatementParts {
   readonly statement: WriteStatement
   readonly sql: Buffer
   readonly types: Buffer
-  readonly lasting: boolean
+  readonly preparedAs: string | undefined
   readonly values: Buffer
   readonly describes: boolean
   readonly more: number
@@ -122,7 +143,7 @@ export const batchedStatementFromQuery = (core: Core, statement: WriteStatement,
     statement,
     sql,
     types: noTypes,
-    lasting: false,
+    preparedAs: undefined,
     values: noParameters,
     describes: statement.returnsRows,
     more: 0,
@@ -158,7 +179,7 @@ export function batchedStatementFromExtended(core: Core, first: ClientFrame): Ba
   const bind = frame.bytes
   const { portal, statement: name } = readBind(bind)
   if (portal !== '' || (parsed !== undefined && name !== '')) return undefined
-  const { statement: prepared, types = noTypes } = parsed ?? core.names.prepared(name) ?? {}
+  const prepared = parsed?.statement ?? core.names.statement(name)
   if (!isShareable(prepared)) return undefined
   frame = next()
   const describes = frame?.type === type.describe
@@ -173,8 +194,8 @@ export function batchedStatementFromExtended(core: Core, first: ClientFrame): Ba
   return new BatchedStatement(core, {
     statement: prepared,
     sql: parsed?.sql ?? Buffer.from(prepared.text, core.encoding),
-    types,
-    lasting: true,
+    types: parsed?.types ?? noTypes,
+    preparedAs: parsed === undefined ? name : undefined,
     values: bind.subarray(5 + 1 + Buffer.byteLength(name, 'latin1') + 1),
     describes,
     more: at,

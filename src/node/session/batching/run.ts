@@ -41,6 +41,7 @@ const triesMax = 10
 const lockMs = 10
 
 const serializationFailure = '40001'
+const constraintViolations = '23'
 
 const noTypes = Buffer.alloc(2)
 const beginSql = Buffer.from('BEGIN READ WRITE')
@@ -52,7 +53,7 @@ const countSql = Buffer.from(
   'SELECT CASE WHEN allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL THEN allwrite.count_transactions($1) END',
 )
 const textType = Buffer.from([0, 1, 0, 0, 0, 25])
-/** The temporary statement name for SQL that is not kept prepared. */
+/** The temporary statement name for SQL that the client has not prepared under a name. */
 const passing = 'allwrite'
 const closePassing = close('S', passing)
 
@@ -166,6 +167,10 @@ export class BatchTransaction {
     if (only === undefined || more.length > 0 || firstResult(this.#core.hooks.remedyOf, fields)) return 'failed'
     // The transaction was aborted from outside, for an unknown reason. It had no effect.
     if (fields.sqlState === serializationFailure) return 'failed'
+    // The copy of a prepared statement may have been parsed under another schema than its original.
+    if (fields.routine === 'RevalidateCachedQuery') return 'failed'
+    // A deferred constraint was checked early, possibly before a cascade had reached its rows.
+    if (fields.sqlState.startsWith(constraintViolations) && this.#core.options.hasDeferrable()) return 'failed'
     if (mayBeStaleReadError(fields) && (await catchUpAfterError(this.#core))) return 'failed'
     only.fail(errorForClient(this.#core, 0, fields, frame) ?? frame)
     return 'answered'
@@ -197,7 +202,7 @@ export class BatchTransaction {
       const late = nodeApi.applied()
       this.#count(pipeline.batch)
       const { answer, values, capture } = await this.#exchangeCapturing(nonce, pipeline)
-      if (answer.error !== undefined || this.#members.some(({ tooLong }) => tooLong)) return undefined
+      if (answer.error !== undefined || this.#members.some(({ mustRunAlone }) => mustRunAlone)) return undefined
       if (this.#core.bruteForce.passing) await this.#core.waitForCancels()
       const [xid, locks] = capture?.split(' ') ?? []
       if (xid !== undefined) this.#counted(values[0])
@@ -259,16 +264,16 @@ export class BatchTransaction {
     }
     for (const sql of this.#first()) executeOwn(sql, discarded)
     for (const member of this.#members) {
-      const { sql, types, values, lasting, describes } = member
+      const { sql, types, values, describes, checksColumns, preparedAs, description } = member
       if (this.#recordsBoundaries && member !== this.#members[0]) executeOwn(boundarySql, this.#boundaries)
-      if (lasting) prepared.bind(sql, types, values, batch)
+      if (description !== undefined && preparedAs !== '') prepared.bind(sql, types, values, batch, description.id)
       else {
         // Close it first, because a failed batch may have left it behind. Close it again immediately, because the
         // portal keeps the plan.
         const parsed = parse(passing, sql.toString('latin1'), types, 'latin1')
         messages.push(closePassing, parsed, bindUnnamed(passing, values), closePassing)
       }
-      if (describes) messages.push(describeUnnamed)
+      if (describes || checksColumns) messages.push(describeUnnamed)
       pipeline.execute(member)
     }
     return pipeline

@@ -17,6 +17,7 @@ import type { WriteStatement } from '../../statement/contract.ts'
 import type { Consistency } from '../transaction/consistency.ts'
 import type { Settings } from '../backend/settings-cache.ts'
 import { isEncodable, reclassify } from '../protocol/decode-sql.ts'
+import { describePrepared } from './description.ts'
 import type { BatchQueues, BatchedResult } from './queue.ts'
 import { batchedStatementFromExtended, batchedStatementFromQuery, type BatchedStatement } from './member.ts'
 import { firstResult } from '../../util/hooks.ts'
@@ -152,6 +153,13 @@ export class SessionBatching {
   async #join(member: BatchedStatement): Promise<boolean> {
     const core = this.#core
     recordStatement(core, member.statement)
+    if (member.preparedAs !== undefined) {
+      // The backend's unnamed statement may be older than the client's.
+      if (member.preparedAs === '' && this.hasUnparsed) return false
+      member.description =
+        core.names.description(member.preparedAs) ?? (await describePrepared(core, member.preparedAs))
+      if (member.description === undefined) return false
+    }
     if (core.settings.current === undefined) await core.settings.refresh()
     const settings = core.settings.current
     if (settings === undefined || this.#batching === undefined) return false

@@ -50,12 +50,23 @@ const mayBeOpaque = (statement: ClassifiedStatement): boolean =>
     statement.shownTag === undefined &&
     statement.notice === undefined)
 
+/** The types that the server has fixed for a prepared statement. */
+export interface StatementDescription {
+  /** Differs for each Parse in this thread. */
+  readonly id: number
+  /** Encoded as in a Parse message. */
+  readonly parameters: Buffer
+  /** The names and types of the result's columns. */
+  readonly columns: string
+}
+
 export class StatementNames {
   readonly #statements = new NameMap<ClassifiedStatement>()
   readonly #overlay = new NameMap<ClassifiedStatement>()
   readonly #portals = new NameMap<ClassifiedStatement>()
   /** The parameter types that each statement was last parsed with, encoded as in the Parse message. */
   readonly #types = new NameMap<Buffer>()
+  readonly #descriptions = new NameMap<StatementDescription>()
   /** The number of times that all of the backend's prepared statements may have been removed. */
   forgotten = 0
   /** The client has an unnamed prepared statement that it may still use. */
@@ -64,6 +75,7 @@ export class StatementNames {
   /** Records a Parse that is about to be sent. */
   parsing(name: string, statement: ClassifiedStatement, types: Buffer): void {
     this.#overlay.set(name, statement)
+    this.#descriptions.delete(name)
     this.#types.delete(name)
     // Copy the bytes, so that they do not keep the message's whole chunk alive.
     this.#types.set(name, types.length === noTypes.length ? noTypes : Buffer.from(types))
@@ -91,6 +103,7 @@ export class StatementNames {
 
   /** Forgets a statement, after its CloseComplete. */
   forget(name: string): void {
+    this.#descriptions.delete(name)
     this.#statements.delete(name)
     this.#overlay.delete(name)
   }
@@ -128,11 +141,14 @@ export class StatementNames {
     return this.#overlay.get(name) ?? this.#statements.get(name)
   }
 
-  /** Returns the statement and its parameter types, so that another backend can prepare it. */
-  prepared(name: string): { readonly statement: ClassifiedStatement; readonly types: Buffer } | undefined {
-    const statement = this.statement(name)
-    const types = this.#types.get(name)
-    return statement === undefined || types === undefined ? undefined : { statement, types }
+  /** Records the server's description, which holds until the name is parsed again. */
+  described(name: string, description: StatementDescription): void {
+    this.#descriptions.set(name, description)
+    trim(this.#descriptions)
+  }
+
+  description(name: string): StatementDescription | undefined {
+    return this.#descriptions.get(name)
   }
 
   /** Returns the statement if the server has parsed it and it declares no parameters. */
