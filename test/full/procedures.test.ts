@@ -104,6 +104,22 @@ const statements: readonly (string | pg.QueryConfig)[] = [
      raise notice '%', current_setting('transaction_isolation');
    end $$`,
   'select count(*) from parent where note = $$seen$$',
+  'create table old as select generate_series(1, 25) as id',
+  `do $$ declare n int; begin loop
+     delete from old where id in (select id from old limit 10);
+     commit;
+     get diagnostics n = row_count;
+     raise notice '% %', n, found;
+     exit when n = 0;
+   end loop; end $$`,
+  `do $$ declare n int; found int := 7; begin
+     execute 'select generate_series(1, 3)'; rollback and chain;
+     get diagnostics n = row_count; raise notice '% %', n, found;
+   end $$`,
+  `do $$ declare n int; begin
+     execute 'select generate_series(1, 3)'; commit; get diagnostics n = row_count; raise notice '% %', n, found;
+     commit; set local work_mem = '7MB'; get diagnostics n = row_count; raise notice '%', n;
+   end $$`,
   'do $$ begin commit and chain; perform 1/0; end $$',
   'do $$ begin\n  commit;\n  bogus;\nend $$',
   'do $$ begin commit; select * from nowhere; end $$',

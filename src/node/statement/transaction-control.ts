@@ -171,6 +171,14 @@ const continuesCase = /^(?:else|when|and|or|in|between|like|ilike|operator)$/
 /** Ends a block that runs as a subtransaction, in which COMMIT and ROLLBACK fail (2D000). */
 const endAtomic = 'EXCEPTION WHEN invalid_transaction_termination THEN RAISE; END;'
 
+/** COMMIT keeps ROW_COUNT, but the SET after it does not. Only a statement that processes as many rows can restore it. */
+const saveRowCount =
+  ' DECLARE allwrite_count bigint; allwrite_found found%TYPE; allwrite_rows pg_catalog.refcursor;' +
+  ' BEGIN GET DIAGNOSTICS allwrite_count = ROW_COUNT;'
+const restoreRowCount =
+  ' allwrite_found := found; OPEN allwrite_rows NO SCROLL FOR SELECT pg_catalog.generate_series(1, allwrite_count);' +
+  ' MOVE FORWARD ALL FROM allwrite_rows; CLOSE allwrite_rows; found := allwrite_found; END;'
+
 /**
  * Returns the body of the instrumented copy. The original is nested in an outer block that opens the transaction first,
  * so an exception that the original catches does not undo the opening.
@@ -180,6 +188,7 @@ export function instrumentBody(code: string, renamed: (called: string) => string
   const found = codeTokens(code)
   const edits = new Edits(code)
   const endBefore = (at: number): number => found[at - 1]?.end ?? 0
+  const readsRowCount = /row_count/i.test(code)
   const first = found[afterOptions(found)]
   if (first) edits.replace(first.start, first.start, `BEGIN ${openTransaction} `)
   for (let at = 0; at < found.length; at++) {
@@ -204,8 +213,10 @@ export function instrumentBody(code: string, renamed: (called: string) => string
     if (!isEnd(found, at)) continue
     const end = statementEnd(found, at)
     const settled = afterSettings(found, end)
-    edits.replace(endBefore(end), endBefore(end), ` ${readWrite}`)
-    edits.replace(endBefore(settled), endBefore(settled), ` ${openTransaction}`)
+    // The procedure's own SET also resets ROW_COUNT.
+    const [save, restore] = readsRowCount && settled === end ? [saveRowCount, restoreRowCount] : ['', '']
+    edits.replace(endBefore(end), endBefore(end), `${save} ${readWrite}`)
+    edits.replace(endBefore(settled), endBefore(settled), ` ${openTransaction}${restore}`)
   }
   const last = found.at(-1)
   if (last) edits.replace(last.end, last.end, last.text === ';' ? ' END' : '; END')
