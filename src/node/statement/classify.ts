@@ -82,7 +82,7 @@ function classifySource(piece: ParsedStatement, deps: ClassifyDeps): ClassifiedS
       hint: 'Use a DDL command instead.',
     })
   if (/Role|^RenameStmt$|Owned/.test(type) && namesOwnRole(piece.node))
-    return refuse(source, tag, offset, 'changing the role of the agent')
+    return refuse(source, tag, offset, 'changing the role of the agent', { hint: 'Use a role of your own.' })
   const eventTrigger = classifyEventTrigger(piece, tag)
   if (eventTrigger !== undefined) return eventTrigger
   for (const { classify } of deps.rules) {

@@ -9,7 +9,7 @@
  */
 import type { ClassifiedStatement } from './contract.ts'
 import type { ParsedStatement } from '../parser/parser.ts'
-import { refuse } from './unsupported.ts'
+import { refuse, type Explanation } from './unsupported.ts'
 import { list, names, text } from '../parser/tree.ts'
 
 const agents = /^[!~]allwrite_|^allwrite_login$/
@@ -38,7 +38,7 @@ export const classifyEventTrigger = (piece: ParsedStatement, tag: string): Class
   const object = body['removeType'] ?? body['renameType'] ?? body['objectType'] ?? body['objtype']
   if (type !== 'CreateEventTrigStmt' && type !== 'AlterEventTrigStmt' && object !== 'OBJECT_EVENT_TRIGGER')
     return undefined
-  const no = (feature: string, explanation: { detail?: string; hint?: string }): ClassifiedStatement =>
+  const no = (feature: string, explanation: Explanation): ClassifiedStatement =>
     refuse(source, tag, offset, feature, explanation)
   const { about, given } = namesOf(piece)
   if (type === 'CreateEventTrigStmt' && names(body['funcname']).includes('allwrite'))

@@ -74,6 +74,7 @@ export function classifyTransaction(body: Tree, source: string, offset: number):
     default:
       return refuse(source, 'PREPARE TRANSACTION', offset, 'two-phase commit', {
         detail: 'A prepared transaction would bypass the cluster’s commit order.',
+        hint: 'Use an ordinary COMMIT, and a transactional outbox for other systems.',
       })
   }
 }

@@ -7,9 +7,9 @@ import type { RejectedStatement } from './contract.ts'
 import { optionOn, text, tree } from '../parser/tree.ts'
 import type { Tree } from '../parser/tree.ts'
 
-interface Explanation {
+export interface Explanation {
   readonly detail?: string
-  readonly hint?: string
+  readonly hint: string
 }
 
 /** Builds a rejection in PostgreSQL's style: `<feature> is not supported`. */
@@ -18,7 +18,7 @@ export function refuse(
   tag: string,
   offset: number,
   feature: string,
-  explanation: Explanation = {},
+  explanation: Explanation,
 ): RejectedStatement {
   return {
     kind: 'refused',
@@ -31,14 +31,14 @@ export function refuse(
   }
 }
 
-const clusterWide = { detail: 'It would change this node only.' }
+const noTablespaces = { detail: 'It would change this node only.', hint: 'Use the default tablespace.' }
 
 /** Node types that are always rejected. */
-const refusedNodes: Readonly<Record<string, readonly [feature: string, explanation?: Explanation]>> = {
-  CreateTableSpaceStmt: ['CREATE TABLESPACE', clusterWide],
-  DropTableSpaceStmt: ['DROP TABLESPACE', clusterWide],
-  AlterTableSpaceOptionsStmt: ['ALTER TABLESPACE', clusterWide],
-  AlterTableMoveAllStmt: ['ALTER … ALL IN TABLESPACE', clusterWide],
+const refusedNodes: Readonly<Record<string, readonly [feature: string, explanation: Explanation]>> = {
+  CreateTableSpaceStmt: ['CREATE TABLESPACE', noTablespaces],
+  DropTableSpaceStmt: ['DROP TABLESPACE', noTablespaces],
+  AlterTableSpaceOptionsStmt: ['ALTER TABLESPACE', noTablespaces],
+  AlterTableMoveAllStmt: ['ALTER … ALL IN TABLESPACE', noTablespaces],
 }
 
 /** Object types whose DROP, RENAME, OWNER TO and ALTER are refused, with their SQL name. */
@@ -56,7 +56,7 @@ export function refusal(
 ): RejectedStatement | undefined {
   const always = refusedNodes[type]
   if (always !== undefined) return refuse(source, tag, offset, always[0], always[1])
-  const no = (feature: string, explanation?: Explanation): RejectedStatement =>
+  const no = (feature: string, explanation: Explanation = noTablespaces): RejectedStatement =>
     refuse(source, tag, offset, feature, explanation)
   switch (type) {
     case 'DropStmt': {
@@ -81,6 +81,7 @@ export function refusal(
       if (object === 'OBJECT_TABLESPACE' || object === 'OBJECT_SUBSCRIPTION')
         return no(
           `${type === 'CommentStmt' ? 'COMMENT' : 'SECURITY LABEL'} ON ${refusedObjects[object] ?? 'SUBSCRIPTION'}`,
+          { detail: noTablespaces.detail, hint: 'Omit this command.' },
         )
       return undefined
     }

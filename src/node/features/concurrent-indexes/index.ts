@@ -23,6 +23,8 @@ import { createUniqueIndex, ignoredNotice, type UniqueIndexServices } from './un
 
 type AsWrite = (piece: ParsedStatement, tag: string) => ClassifiedStatement
 
+const omitIt = { hint: 'Omit CONCURRENTLY.' }
+
 /** Classifies CREATE INDEX CONCURRENTLY. A unique index that unique.ts cannot create is built while the table's writers wait. */
 function classifyIndex(piece: ParsedStatement, asWrite: AsWrite): ClassifiedStatement {
   const concurrent = classifyCreate(piece)
@@ -30,7 +32,7 @@ function classifyIndex(piece: ParsedStatement, asWrite: AsWrite): ClassifiedStat
     return concurrent
   const plain = withoutConcurrently(piece)
   return plain === undefined || plain.body['concurrent'] === true
-    ? refuse(piece.source, 'CREATE INDEX', piece.offset, 'this form of CREATE UNIQUE INDEX CONCURRENTLY')
+    ? refuse(piece.source, 'CREATE INDEX', piece.offset, 'this form of CREATE UNIQUE INDEX CONCURRENTLY', omitIt)
     : withNotice(asWrite(plain, 'CREATE INDEX'), ignoredNotice)
 }
 
@@ -41,7 +43,7 @@ function classifyIndex(piece: ParsedStatement, asWrite: AsWrite): ClassifiedStat
 function classifyDetach(piece: ParsedStatement, asWrite: AsWrite): ClassifiedStatement {
   const plain = withoutConcurrently(piece)
   return plain === undefined || detachesConcurrently(plain.body)
-    ? refuse(piece.source, 'ALTER TABLE', piece.offset, 'this form of DETACH PARTITION CONCURRENTLY')
+    ? refuse(piece.source, 'ALTER TABLE', piece.offset, 'this form of DETACH PARTITION CONCURRENTLY', omitIt)
     : withNotice(
         asWrite(plain, 'ALTER TABLE'),
         'CONCURRENTLY is ignored: the partition is detached on all nodes atomically, and no constraint is added to it',

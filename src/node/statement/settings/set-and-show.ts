@@ -70,7 +70,7 @@ export function settingRefusal(
   if (value === undefined) return undefined
   // Otherwise ALTER ROLE CURRENT_USER would change the agent's role.
   if ((setting === 'role' || setting === 'session_authorization') && ownRoles.has(value))
-    return refuse(source, tag, offset, 'acting as the role of the agent')
+    return refuse(source, tag, offset, 'acting as the role of the agent', { hint: 'Use a role of your own.' })
   const word = value.trim().toLowerCase()
   const invalid = invalidValue(setting, word)
   if (invalid !== undefined) return { kind: 'refused', text: source, tag, offset, sqlState: '22023', ...invalid }
