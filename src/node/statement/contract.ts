@@ -13,6 +13,7 @@ export const firstUnpinnedOid = 12_000
 export interface QueryEffects {
   /** It may lock rows that it does not write. */
   readonly mayLock: boolean
+  readonly mayWrite: boolean
   /** The OIDs of the sequences from which it may allocate values, or undefined if they are unknown. */
   readonly sequences: readonly number[] | undefined
 }

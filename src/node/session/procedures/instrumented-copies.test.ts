@@ -28,12 +28,8 @@ test('messages show the original procedure names', () => {
 test('the context omits the agent’s commit trigger and keeps the lines of deferred triggers', () => {
   const commit = 'PL/pgSQL function p() line 5 at COMMIT'
   const own = 'PL/pgSQL function allwrite.allwrite_at_commit() line 16 at SQL statement'
-  const check = 'SQL statement "SET CONSTRAINTS ALL IMMEDIATE"'
-  assert.equal(shown({ where: `${check}\n${own}\n${commit}` }).where, commit)
-  assert.equal(
-    shown({ where: `PL/pgSQL function f() line 1 at RAISE\n${check}\n${own}\n${commit}` }).where,
-    `PL/pgSQL function f() line 1 at RAISE\n${commit}`,
-  )
+  const deferred = `PL/pgSQL function f() line 1 at RAISE\n${commit}`
+  assert.equal(shown({ where: deferred }).where, deferred)
   assert.equal(shown({ where: `SQL statement "SELECT 1"\n${own}\n${commit}` }).where, commit)
   assert.equal(shown({ where: `SQL statement "SELECT 1"\n${own}` }).where, undefined)
 })

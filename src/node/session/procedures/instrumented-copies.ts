@@ -136,16 +136,8 @@ function codeIn(text: string): string | undefined {
 }
 
 const copyInMessage = new RegExp(`"?(${copySchemaPrefix}\\d+)"?\\.`, 'g')
-/** Matches the context line of the agent's commit trigger, and the preceding line that checks deferred constraints. */
-const atCommit =
-  /(SQL statement "SET CONSTRAINTS ALL IMMEDIATE"\n)?PL\/pgSQL function (?:"?allwrite"?\.)?"?allwrite_at_commit"?\(\)[^\n]*(?:\n|$)/
-
-/** Removes the agent's commit trigger from a CONTEXT field. Lines from deferred triggers precede it and are kept. */
-function contextShown(field: string): string {
-  const [line = '', check] = atCommit.exec(field) ?? []
-  const at = field.indexOf(line)
-  return line === '' ? field : (check ? field.slice(0, at) : 'W') + field.slice(at + line.length)
-}
+/** Matches a CONTEXT field up to the line of the agent's commit trigger. */
+const atCommit = /^W[^]*?PL\/pgSQL function (?:"?allwrite"?\.)?"?allwrite_at_commit"?\(\)[^\n]*(?:\n|$)/
 
 /**
  * Rewrites a server error or notice to hide the instrumented copies. `schemas` maps their schemas to the prefixes to
@@ -158,10 +150,9 @@ export function hideInstrumentedCopies(frame: Buffer, schemas: ReadonlyMap<strin
     .split('\0')
     .flatMap((field) => {
       if (!/^[MDHWq]/.test(field)) return [field]
-      const shown = (field.startsWith('W') ? contextShown(field) : field).replace(
-        copyInMessage,
-        (whole, schema: string) => schemas.get(schema) ?? whole,
-      )
+      const shown = field
+        .replace(atCommit, 'W')
+        .replace(copyInMessage, (whole, schema: string) => schemas.get(schema) ?? whole)
       return shown === 'W' ? [] : [shown.replace(/\n$/, '')]
     })
     .join('\0')

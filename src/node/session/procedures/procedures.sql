@@ -27,13 +27,15 @@ CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.procedure (
   xid xid8,
   -- An LSN before that transaction's first WAL record.
   since pg_lsn,
-  -- True once all deferred constraints are checked. Only the agent's part of the commit remains.
+  -- Only release 0.4.0 uses this column. It permits a downgrade.
   checked boolean NOT NULL DEFAULT false,
   -- The name under which the pooled connection's transactions are counted (outcome.sql). Empty if they are not counted.
   pool text NOT NULL
 ) WITH (fillfactor = 50);
 -- A time between the session's previous statement and the command.
 ALTER TABLE allwrite.procedure ADD COLUMN IF NOT EXISTS registered timestamptz NOT NULL DEFAULT now();
+-- The command that wrote the row's previous version in this transaction.
+ALTER TABLE allwrite.procedure ADD COLUMN IF NOT EXISTS previous cid;
 REVOKE ALL ON allwrite.procedure FROM PUBLIC;
 
 DROP FUNCTION IF EXISTS allwrite.gate_key(text, text), allwrite.shut_gates(text, integer), allwrite.permit_commit(text, integer),
@@ -58,7 +60,7 @@ BEGIN
   IF current_setting('session_replication_role') <> 'origin' THEN
     RAISE EXCEPTION 'writes require session_replication_role = origin' USING ERRCODE = '0A000', HINT = 'RESET session_replication_role;';
   END IF;
-  UPDATE allwrite.procedure p SET number = p.number + 1, xid = allwrite.raw_pg_current_xact_id(), since = start, checked = false
+  UPDATE allwrite.procedure p SET number = p.number + 1, xid = allwrite.raw_pg_current_xact_id(), since = start, previous = NULL
    WHERE p.pid = allwrite.raw_pg_backend_pid() AND p.xid IS DISTINCT FROM allwrite.raw_pg_current_xact_id() RETURNING * INTO opened;
   IF opened.pid IS NULL THEN RETURN; END IF;
   IF current_setting('default_transaction_read_only') = 'off' THEN RESET default_transaction_read_only; END IF;
@@ -93,12 +95,9 @@ BEGIN
     RAISE EXCEPTION 'SET CONSTRAINTS ALL IMMEDIATE is not supported in a procedure that ends transactions' USING ERRCODE = '0A000',
       HINT = 'Specify the constraints by name.';
   END IF;
-  -- PostgreSQL fires deferred triggers in rounds, and this one is first in its round. Make all other constraints
-  -- immediate and queue this trigger again, so that it is alone in the next round.
-  IF NOT NEW.checked THEN
-    SET CONSTRAINTS ALL IMMEDIATE;
+  IF NOT allwrite.fires_alone(NEW.previous, NEW.cmin) THEN
     SET CONSTRAINTS allwrite.at_commit DEFERRED;
-    UPDATE allwrite.procedure AS p SET checked = true WHERE p.pid OPERATOR(pg_catalog.=) NEW.pid;
+    UPDATE allwrite.procedure AS p SET previous = NEW.cmin WHERE p.pid OPERATOR(pg_catalog.=) NEW.pid;
     RETURN NULL;
   END IF;
   IF allwrite.must_defer_capture() THEN

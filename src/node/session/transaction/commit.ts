@@ -7,7 +7,8 @@
  *    backend until then.
  * 3. `commit` returns false only if the backend did not commit: it never received a COMMIT, or the server reported the
  *    failure.
- * 4. If COMMIT runs the queries of cursors, it is sent first and pauses at the capture (paused-commit.ts).
+ * 4. If COMMIT runs the queries of cursors, or triggers that may write, it is sent first and pauses at the capture
+ *    (paused-commit.ts).
  * 5. If the node has a SERIALIZABLE transaction prepared, the node also ends it (ADR 95).
  *
  * @module
@@ -26,6 +27,7 @@ import {
 } from '../protocol/errors.ts'
 import { captureFast, captureWithRowLocks } from './capture-call.ts'
 import { watchClassification } from './classification-watch.ts'
+import { mayTriggersWrite } from './deferred-triggers.ts'
 import type { Plan } from '../../statement/plan.ts'
 import { captureDeferred, closeCursors, PausedCommit } from './paused-commit.ts'
 import { isInReadOnlySavepoint, releaseSavepoints } from '../backend/read-only-savepoints.ts'
@@ -86,7 +88,7 @@ export const announcedBytesMax = 16 * 1024
  * caused the others.
  */
 type Checks = readonly [
-  capture: RoundTripResult,
+  capture: RoundTripResult | undefined,
   count?: RoundTripResult | undefined,
   state?: RoundTripResult | undefined,
   undecodedWrites?: RoundTripResult | undefined,
@@ -120,6 +122,8 @@ export class Commit implements Committer {
   #isPrepared = false
   /** If true, the server would chain a transaction with the wrong access mode. */
   #hasReleasedSavepoints = false
+  /** True if the deferred triggers must fire inside the COMMIT. */
+  #hasWritingTriggers = false
   /** Set while a transaction ends whose COMMIT is sent before the capture. */
   #paused: PausedCommit | undefined
   /** The server's response to the COMMIT or to a step before it, if that failed. */
@@ -268,6 +272,8 @@ export class Commit implements Committer {
         const refusal = pending && (await pending)
         if (refusal) return await this.#fail(failureOf(refusal))
       }
+      const unlisted = this.#mayDefer && core.work.mayHaveUndecodedWrites && (await this.#findWritingTriggers())
+      if (unlisted) return await this.#fail(unlisted)
       const committing = this.#pipelined ? undefined : waitForLocalCommits(nodeApi)
       if (committing) await committing
       const pipelined = this.#pipelined
@@ -297,7 +303,9 @@ export class Commit implements Committer {
       if (typeof undecodedWrites?.value === 'string')
         return await this.#fail(failureOf(undecodableWriteError(undecodedWrites.value)))
       const captured =
-        capture.value === captureDeferred ? await this.#captureInCommit(commitText, nonce) : capture.value
+        capture === undefined || capture.value === captureDeferred
+          ? await this.#captureInCommit(commitText, nonce)
+          : capture.value
       if (typeof captured === 'object' && captured !== null) return await this.#endedUnwritten(captured)
       if (typeof captured === 'string') {
         if (core.aborting) throw new TransactionAborted()
@@ -323,6 +331,12 @@ export class Commit implements Committer {
     }
   }
 
+  async #findWritingTriggers(): Promise<EndResult> {
+    const answer = await this.#core.call('deferrable_triggers', [])
+    this.#hasWritingTriggers = typeof answer.value === 'string' && mayTriggersWrite(this.#core, answer.value)
+    return failureOfChecks([answer], undefined)
+  }
+
   async #releaseSavepoints(): Promise<EndResult> {
     this.#hasReleasedSavepoints = true
     return failureOfChecks([await releaseSavepoints(this.#core)], undefined)
@@ -342,7 +356,7 @@ export class Commit implements Committer {
   /** Sends a COMMIT that pauses. Returns the result of its capture, or its response if it has ended without one. */
   async #captureInCommit(commitText: string, nonce: string): Promise<string | RoundTripResult> {
     const core = this.#core
-    // The cursors' queries may allocate more values.
+    // The cursors' queries and the triggers may allocate more values.
     if (core.work.allocates) reportSequenceValues(core, '')
     this.#paused = new PausedCommit(core)
     const result = await this.#paused.start(commitText, nonce, typeof this.#count === 'string' ? '' : core.pooled)
@@ -392,13 +406,16 @@ export class Commit implements Committer {
     const core = this.#core
     const { nodeApi } = core.options
     core.channel.cork()
-    const constraints = this.#mayDefer ? core.runHidden('SET CONSTRAINTS ALL IMMEDIATE') : undefined
-    const undecodedWrites = core.work.mayHaveUndecodedWrites ? core.call('unseen_writes', []) : undefined
+    const isLast = !this.#hasWritingTriggers
+    const constraints = this.#mayDefer && isLast ? core.runHidden('SET CONSTRAINTS ALL IMMEDIATE') : undefined
+    const undecodedWrites = core.work.mayHaveUndecodedWrites
+      ? core.call('unseen_writes', isLast ? [] : ['false'])
+      : undefined
     const { ddl, sessionState } = core.work
     const state = ddl && !sessionState ? core.call('session_state', []) : undefined
     this.#late = nodeApi.applied()
     const count = counted ?? this.#callCount()
-    const capture = this.#callCapture(nonce)
+    const capture = isLast ? this.#callCapture(nonce) : undefined
     core.channel.uncork()
     return Promise.all([capture, count, state, undecodedWrites, constraints])
   }

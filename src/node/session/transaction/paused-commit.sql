@@ -1,15 +1,15 @@
 /**
- * Commits a transaction that has declared a WITH HOLD cursor (ADR 68).
+ * Commits a transaction that has declared a WITH HOLD cursor, or whose deferred triggers may write (ADR 68).
  *
  * PostgreSQL runs such a cursor's query during COMMIT. It alternates between firing the deferred triggers and running
  * the cursors until neither has work left (xact.c, CommitTransaction). The capture must come after all of that, so a
  * deferred trigger makes it, and the COMMIT waits in that trigger until the journal has decided:
  *
  *     defer_capture()     inserts a row, which queues the trigger
- *     trigger             runs all other deferred triggers, and queues itself again so that it fires alone
+ *     trigger             queues itself again until no other deferred trigger remains
  *     trigger, alone      if there are new cursors, declares one more, whose query queues the trigger from the start
  *     PostgreSQL          runs all cursors
- *     trigger, twice      as above. If there are no new cursors, it continues with the upcalls:
+ *     trigger             as above. If there are no new cursors, it continues with the upcalls:
  *       commit ending     the agent samples the late position
  *       commit captured   the agent submits the transaction, and responds when it is next in the commit order
  *
@@ -27,12 +27,37 @@ CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.deferred_capture (
   pool text,
   -- True if the transaction had an ID before it inserted this row.
   had_xid boolean NOT NULL,
-  -- True if the trigger fires alone.
+  -- Only release 0.4.0 uses this column. It permits a downgrade.
   alone boolean NOT NULL DEFAULT false,
   -- The names of the cursors that PostgreSQL has run.
   complete text[] NOT NULL DEFAULT '{}'
 );
+-- The command that wrote the row's previous version.
+ALTER TABLE allwrite.deferred_capture ADD COLUMN IF NOT EXISTS previous cid;
 REVOKE ALL ON allwrite.deferred_capture FROM PUBLIC;
+
+-- Returns true if no other deferred trigger remains when a trigger fires that keeps queuing itself. Triggers fire in the
+-- order of their commands, and every write takes a command ID. If the trigger's last two IDs are consecutive, all other
+-- writes therefore preceded both. SET CONSTRAINTS would be quicker, but the other triggers' writes rely on deferral.
+CREATE OR REPLACE FUNCTION allwrite.fires_alone(previous cid, latest cid) RETURNS boolean
+LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT coalesce(latest::text::bigint - previous::text::bigint = 1, false)
+$$;
+
+-- Returns a query that names the functions of the user's deferrable triggers on the tables that the transaction has
+-- written, or NULL if there are none.
+CREATE OR REPLACE FUNCTION allwrite.deferrable_triggers() RETURNS text
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+  IF current_setting('transaction_read_only') = 'on' THEN RETURN NULL; END IF;
+  RETURN (
+    SELECT 'SELECT ' || string_agg(DISTINCT format('%s.%I()', p.pronamespace::regnamespace, p.proname), ', ')
+      FROM pg_lock_status() l,
+           LATERAL (SELECT tgfoid FROM pg_trigger WHERE tgrelid = l.relation AND tgdeferrable OFFSET 0) t,
+           LATERAL (SELECT pronamespace, proname FROM pg_proc WHERE oid = t.tgfoid OFFSET 0) p
+     WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.mode = 'RowExclusiveLock'
+       AND t.tgfoid >= 16384 AND p.pronamespace <> 'allwrite'::regnamespace);
+END $$;
 
 -- Returns true if the transaction holds a lock that a write to a permanent relation takes.
 CREATE OR REPLACE FUNCTION allwrite.holds_write_locks() RETURNS boolean
@@ -87,11 +112,12 @@ BEGIN
   RETURN allwrite.queue_capture(nonce, since, pool);
 END $$;
 
-CREATE OR REPLACE FUNCTION allwrite.requeue_capture(place tid, alone boolean, complete text[]) RETURNS void
+DROP FUNCTION IF EXISTS allwrite.requeue_capture(tid, boolean, text[]);
+CREATE OR REPLACE FUNCTION allwrite.requeue_capture(place tid, previous cid, complete text[]) RETURNS void
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 BEGIN
   SET CONSTRAINTS allwrite.after_cursors DEFERRED;
-  UPDATE allwrite.deferred_capture d SET alone = $2, complete = $3 WHERE d.ctid = place;
+  UPDATE allwrite.deferred_capture d SET previous = $2, complete = $3 WHERE d.ctid = place;
 END $$;
 
 -- Makes PostgreSQL run the agent's cursor before the transaction's other cursors, whose queries could otherwise close it.
@@ -137,9 +163,9 @@ BEGIN
     DELETE FROM allwrite.deferred_capture d WHERE d.ctid = place;
     RETURN false;
   END IF;
-  -- The constraints were made immediate for the checks. A cursor's writes may rely on their being deferred.
+  -- The agent may have made the constraints immediate. A cursor's writes may rely on their being deferred.
   SET CONSTRAINTS ALL DEFERRED;
-  EXECUTE format('DECLARE %I NO SCROLL CURSOR WITH HOLD FOR SELECT allwrite.requeue_capture(%L, false, %L)', own, place, declared);
+  EXECUTE format('DECLARE %I NO SCROLL CURSOR WITH HOLD FOR SELECT allwrite.requeue_capture(%L, NULL, %L)', own, place, declared);
   PERFORM allwrite.run_first(own);
   RETURN true;
 END $$;
@@ -179,10 +205,9 @@ BEGIN
   context := pg_catalog.split_part(context, E'\n', 2);
   -- If a user's SET CONSTRAINTS has fired the trigger instead of the COMMIT, it starts over.
   IF context OPERATOR(pg_catalog.!~) '^(PL/pgSQL function .* at COMMIT)?$' THEN
-    PERFORM allwrite.requeue_capture(NEW.ctid, false, NEW.complete);
-  ELSIF NOT NEW.alone THEN
-    SET CONSTRAINTS ALL IMMEDIATE;
-    PERFORM allwrite.requeue_capture(NEW.ctid, true, NEW.complete);
+    PERFORM allwrite.requeue_capture(NEW.ctid, NULL, NEW.complete);
+  ELSIF NOT allwrite.fires_alone(NEW.previous, NEW.cmin) THEN
+    PERFORM allwrite.requeue_capture(NEW.ctid, NEW.cmin, NEW.complete);
   ELSIF allwrite.await_cursors(NEW.ctid, NEW.complete) THEN
     NULL;
   ELSIF NEW.nonce IS NULL THEN
@@ -200,7 +225,7 @@ BEGIN
   RETURN NULL;
 END $$;
 
-REVOKE ALL ON FUNCTION allwrite.queue_capture(text, pg_lsn, text), allwrite.requeue_capture(tid, boolean, text[]), allwrite.await_cursors(tid, text[]),
+REVOKE ALL ON FUNCTION allwrite.queue_capture(text, pg_lsn, text), allwrite.requeue_capture(tid, cid, text[]), allwrite.await_cursors(tid, text[]),
   allwrite.run_first(text), allwrite.await_agent(text), allwrite.pause_commit(text, pg_lsn, text, text), allwrite.capture_after_cursors() FROM PUBLIC;
 
 DO $$ BEGIN

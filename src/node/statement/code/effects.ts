@@ -34,6 +34,7 @@ interface DirectEffects {
   readonly calls: Set<UserFunction>
   readonly sequences: Set<number>
   mayLock: boolean
+  mayWrite: boolean
 }
 
 const rowWriters = ['InsertStmt', 'UpdateStmt', 'DeleteStmt', 'MergeStmt']
@@ -58,14 +59,15 @@ export function createEffectsProver(catalog: CodeCatalog): (query: Tree) => Quer
       for (const called of more.calls) all.calls.add(called)
       for (const sequence of more.sequences) all.sequences.add(sequence)
       all.mayLock ||= more.mayLock
+      all.mayWrite ||= more.mayWrite
     }
     const isKnown = !all.sequences.has(unknownSequence) && all.sequences.size <= sequencesMax
-    return { mayLock: all.mayLock, sequences: isKnown ? [...all.sequences] : undefined }
+    return { mayLock: all.mayLock, mayWrite: all.mayWrite, sequences: isKnown ? [...all.sequences] : undefined }
   }
 }
 
 function directEffects(queries: readonly Tree[], catalog: CodeCatalog): DirectEffects | undefined {
-  const effects: DirectEffects = { calls: new Set(), sequences: new Set(), mayLock: false }
+  const effects: DirectEffects = { calls: new Set(), sequences: new Set(), mayLock: false, mayWrite: false }
   const mayCall = (schema: string | undefined, name: string): boolean => {
     if ((schema === undefined || schema === 'pg_catalog') && catalog.isVolatileBuiltin(name)) return false
     const bearers = catalog.functions.byName.get(name)?.filter((one) => schema === undefined || one.schema === schema)
@@ -92,6 +94,7 @@ function addWrite(type: string, write: Tree, catalog: CodeCatalog, effects: Dire
   const name = text(target['relname']) ?? ''
   const tables = target['catalogname'] === undefined ? catalog.targets(text(target['schemaname']), name) : undefined
   if (tables === undefined || tables.some(({ schema }) => ownSchemas.has(schema))) return false
+  effects.mayWrite = true
   const usesDefault = defaultsOf(type, write)
   for (const table of tables) {
     for (const [column, sequence] of table.sequences)

@@ -9,7 +9,7 @@
 -- name]. PostgreSQL drops the lock on a row that the transaction has written, which is fine because that row has its
 -- own key; page and relation locks remain. Locks of the backend's earlier transactions may still exist, and are
 -- excluded by virtual transaction ID. Allwrite's own tables are skipped: they are local, and no other transaction
--- depends on them.
+-- depends on them. So are sequences, which are not transactional.
 CREATE OR REPLACE FUNCTION allwrite.serializable_reads() RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT coalesce(jsonb_agg(DISTINCT jsonb_build_array(n.nspname, c.relname)), '[]')::text
@@ -18,7 +18,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     LEFT JOIN pg_index x ON x.indexrelid = l.relation
     JOIN pg_class c ON c.oid = coalesce(x.indrelid, l.relation)
     JOIN pg_namespace n ON n.oid = c.relnamespace
-   WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.mode = 'SIReadLock' AND n.nspname <> 'allwrite'
+   WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.mode = 'SIReadLock' AND n.nspname <> 'allwrite' AND c.relkind <> 'S'
 $$;
 
 -- Returns the session state on which functions in generated columns, partition keys and indexes may depend. The SQL
@@ -151,7 +151,8 @@ $$;
 --
 -- This runs for every transaction that fires a trigger. Reading the server's locks takes 0.3 ms, so they are read once,
 -- and they determine all tables and sequences to examine.
-CREATE OR REPLACE FUNCTION allwrite.unseen_writes() RETURNS text
+-- is_last: false if deferred triggers are yet to write.
+CREATE OR REPLACE FUNCTION allwrite.unseen_writes(is_last boolean) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   own_xid xid8 := allwrite.raw_pg_current_xact_id_if_assigned();
@@ -185,8 +186,8 @@ BEGIN
     IF EXISTS (SELECT FROM pg_tablespace t WHERE age(t.xmin) <= 0 AND allwrite.own_write(t.xmin)) THEN RETURN 'privileges on a tablespace'; END IF;
     IF EXISTS (SELECT FROM pg_database d WHERE age(d.xmin) <= 0 AND allwrite.own_write(d.xmin)) THEN RETURN allwrite.flag_shared_write('catalog pg_database'); END IF;
   END IF;
-  -- The rest runs once, after the transaction's last write. If COMMIT runs cursors, a trigger calls this function again.
-  IF pg_trigger_depth() = 0 AND allwrite.must_defer_capture() THEN RETURN NULL; END IF;
+  -- The rest runs once, after the transaction's last write. If COMMIT runs user code, a trigger calls this function again.
+  IF NOT is_last OR pg_trigger_depth() = 0 AND allwrite.must_defer_capture() THEN RETURN NULL; END IF;
   -- This also rejects changes that could never be decoded.
   IF ddl THEN PERFORM allwrite.await_decoding(); END IF;
   PERFORM allwrite.restore_row_types();
@@ -205,3 +206,6 @@ BEGIN
     OR EXISTS (SELECT FROM unnest(modified) AS m (relation) WHERE pg_stat_get_xact_tuples_deleted(m.relation) > 0 AND m.relation <> 'allwrite.deferred_capture'::regclass)));
   RETURN NULL;
 END $$;
+
+CREATE OR REPLACE FUNCTION allwrite.unseen_writes() RETURNS text
+LANGUAGE plpgsql AS $$ BEGIN RETURN allwrite.unseen_writes(true); END $$;
