@@ -29,7 +29,8 @@ export interface AcceptedDifference {
 const immovableState = /^create temp|with hold|^set (local )?role/m
 const movableState = /advisory_(lock|unlock_all)|^listen|^prepare/m
 /** Functions, triggers, DDL, COPY and UNLISTEN. */
-const mayChangeState = /@\.\w+\(|set_config|advisory_unlock|@\.audited|^(do|copy|create|alter|drop|truncate|unlisten) /m
+const mayChangeState =
+  /@\.\w+\(|set_config|advisory_unlock|@\.(audited|booked)|^(do|copy|create|alter|drop|truncate|unlisten) /m
 /** The other utility commands, and views. They count only if their transaction has committed. */
 const mayCommitState = /\btv\b|^(set|reset|discard|deallocate|execute|fetch|move|close|analyze) /m
 

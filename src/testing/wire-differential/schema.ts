@@ -35,6 +35,11 @@ export const createSchema = `
   create function @.audit() returns trigger language plpgsql as $$
     begin insert into @.log values (new.id, tg_op); return new; end $$;
   create trigger audit after insert or update on @.audited for each row execute function @.audit();
+  create table @.booked (id int);
+  create function @.book() returns trigger language plpgsql as $$ begin
+    insert into @.child values (new.id + 70, new.id + 70) on conflict do nothing;
+    insert into @.t values (new.id + 70, 0) on conflict do nothing; return null; end $$;
+  create constraint trigger book after insert on @.booked initially deferred for each row execute function @.book();
   create function @.bump(k int) returns int language sql as $$ update @.t set v = v + 1 where id = k returning v $$;
   create function @.peek(k int) returns int language sql stable as $$ select v from @.t where id = k $$;
   create function @.noisy(k int) returns int language plpgsql as $$ begin raise notice 'key %', k; return k; end $$;
@@ -46,10 +51,10 @@ export const createSchema = `
     begin open c for select id, v from @.t order by id; return c; end $$;
   create procedure @.plain(k int, inout result int) language plpgsql as $$
     begin update @.t set v = v + 1 where id = k returning v into result; end $$;
-  create procedure @.batches(k int, fails bool) language plpgsql as $$ begin
+  create procedure @.batches(k int, fails bool) language plpgsql as $$ declare n int; begin
     update @.t set v = v + 10 where id = k; commit;
-    insert into @.log values (k, 'undone'); rollback;
-    insert into @.log values (k, 'batch'); if fails then raise 'stop'; end if; end $$;
+    insert into @.log values (k, 'undone'); rollback; get diagnostics n = row_count;
+    insert into @.log values (k, 'batch ' || n); if fails then raise 'stop'; end if; end $$;
   ${resetShape}`
 
 export const listCount = 3
@@ -57,10 +62,10 @@ export const listCount = 3
 /** Session n owns the keys from 100 n to 100 n + 99. */
 export const resetRows = `
   delete from @.child; delete from @.t; delete from @.audited; delete from @.log; delete from @.numbered;
-  delete from @.lists; insert into @.lists select k, '' from generate_series(0, ${listCount - 1}) k;
+  delete from @.booked; delete from @.lists; insert into @.lists select k, '' from generate_series(0, ${listCount - 1}) k;
   insert into @.t select s * 100 + k, k, 'row' from generate_series(1, 3) s, generate_series(1, 3) k`
 
-export const selectContents = ['t', 'child', 'audited', 'log', 'numbered', 'shape']
+export const selectContents = ['t', 'child', 'audited', 'booked', 'log', 'numbered', 'shape']
   .map((table) => `select '${table} ' || left(x::text, 200) || ' ' || length(x::text) from @.${table} x`)
   .join(' union all ')
 

@@ -55,6 +55,7 @@ export const statements: Readonly<Record<string, (context: Context) => readonly 
     ['insert into @.audited values ($1, 1) on conflict (id) do update set v = audited.v + 1', key],
     ['insert into @.child values ($1, $2) on conflict do nothing', key, session * 100 + 1],
   ],
+  'deferred-trigger': ({ key }) => [['insert into @.booked values ($1)', key]],
   error: ({ key, session, text }) => [
     'select 1 / 0',
     'select 6 / (3 - g) from generate_series(1, 5) g',
@@ -163,6 +164,7 @@ export const statements: Readonly<Record<string, (context: Context) => readonly 
     ['insert into @.shape (id, a) values ($1, 5) returning *', key],
     ['select @.redefined($1)', key],
     `alter table @.shape ${pick('add if not exists b int default 3', 'drop if exists b', 'alter a type bigint')}`,
+    `alter table @.shape alter a type ${pick('real', 'numeric')}`,
     // Unlike in PostgreSQL, two open transactions cannot index one table (docs/sql-reference.md).
     pick(
       'truncate @.shape',

@@ -25,6 +25,14 @@ export const styles: Readonly<Record<string, (driver: Driver) => Dialogue<unknow
   multi: (driver) => driver.send([query(...driver.several(() => driver.sql()))]),
   // libpq and node-postgres
   unnamed: (driver) => driver.send([...driver.call(), sync]),
+  // The node batches a session's writes only after several in a row.
+  *repeated(driver) {
+    const { features, pick, session } = driver
+    const write: Statement = features.has('ddl')
+      ? ['update @.shape set a = $1 where id = 1 returning *', pick('16777217', '007', '1.5')]
+      : ['update @.t set v = v + 1 where id = $1 returning v', session * 100 + 1]
+    for (let left = driver.status === 'I' ? 7 : 1; left > 0; left--) yield* driver.send([...driver.call(write), sync])
+  },
   // JDBC, pgx and Npgsql
   batch: (driver) => driver.send([...driver.several(() => driver.call()).flat(), sync]),
   // A query with only one statement would make PostgreSQL 18 itself fail with XX000.
