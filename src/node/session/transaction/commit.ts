@@ -27,9 +27,8 @@ import {
 } from '../protocol/errors.ts'
 import { captureFast, captureWithRowLocks } from './capture-call.ts'
 import { watchClassification } from './classification-watch.ts'
-import { mayTriggersWrite } from './deferred-triggers.ts'
 import type { Plan } from '../../statement/plan.ts'
-import { captureDeferred, closeCursors, PausedCommit } from './paused-commit.ts'
+import { captureDeferred, closeCursors, mayTriggersWrite, PausedCommit } from './paused-commit.ts'
 import { isInReadOnlySavepoint, releaseSavepoints } from '../backend/read-only-savepoints.ts'
 import { BackendLost, hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
 import {
@@ -262,18 +261,8 @@ export class Commit implements Committer {
     const { nodeApi } = core.options
     let nonce: string | undefined
     try {
-      await core.restoreSafeguards()
-      const unreleased = isInReadOnlySavepoint(core.work) && (await this.#releaseSavepoints())
-      if (unreleased) return await this.#fail(unreleased)
-      if (!this.#pipelined && !core.schemaCheck.isStable(core.work)) await this.#recheckSchema()
-      core.provenCode.recheck()
-      for (const hook of core.hooks.beforeCommit) {
-        const pending = hook()
-        const refusal = pending && (await pending)
-        if (refusal) return await this.#fail(failureOf(refusal))
-      }
-      const unlisted = this.#mayDefer && core.work.mayHaveUndecodedWrites && (await this.#findWritingTriggers())
-      if (unlisted) return await this.#fail(unlisted)
+      const unready = await this.#prepareChecks()
+      if (unready) return await this.#fail(unready)
       const committing = this.#pipelined ? undefined : waitForLocalCommits(nodeApi)
       if (committing) await committing
       const pipelined = this.#pipelined
@@ -331,9 +320,22 @@ export class Commit implements Committer {
     }
   }
 
-  async #findWritingTriggers(): Promise<EndResult> {
-    const answer = await this.#core.call('deferrable_triggers', [])
-    this.#hasWritingTriggers = typeof answer.value === 'string' && mayTriggersWrite(this.#core, answer.value)
+  /** Determines which checks the transaction needs, and lets the features finish their work. */
+  async #prepareChecks(): Promise<EndResult> {
+    const core = this.#core
+    await core.restoreSafeguards()
+    const unreleased = isInReadOnlySavepoint(core.work) && (await this.#releaseSavepoints())
+    if (unreleased) return unreleased
+    if (!this.#pipelined && !core.schemaCheck.isStable(core.work)) await this.#recheckSchema()
+    core.provenCode.recheck()
+    for (const hook of core.hooks.beforeCommit) {
+      const pending = hook()
+      const refusal = pending && (await pending)
+      if (refusal) return failureOf(refusal)
+    }
+    if (!this.#mayDefer || !core.work.mayHaveUndecodedWrites) return undefined
+    const answer = await core.call('deferrable_triggers', [])
+    this.#hasWritingTriggers = typeof answer.value === 'string' && mayTriggersWrite(core, answer.value)
     return failureOfChecks([answer], undefined)
   }
 

@@ -36,9 +36,9 @@ CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.deferred_capture (
 ALTER TABLE allwrite.deferred_capture ADD COLUMN IF NOT EXISTS previous cid;
 REVOKE ALL ON allwrite.deferred_capture FROM PUBLIC;
 
--- Returns true if no other deferred trigger remains when a trigger fires that keeps queuing itself. Triggers fire in the
--- order of their commands, and every write takes a command ID. If the trigger's last two IDs are consecutive, all other
--- writes therefore preceded both. SET CONSTRAINTS would be quicker, but the other triggers' writes rely on deferral.
+-- Returns true if no other deferred trigger remains when a trigger fires that keeps queuing itself. Triggers fire in
+-- the order of their commands, and every write takes a command ID. If the trigger's last two IDs are consecutive, all
+-- other writes therefore preceded both. SET CONSTRAINTS would be quicker, but the other triggers may rely on deferral.
 CREATE OR REPLACE FUNCTION allwrite.fires_alone(previous cid, latest cid) RETURNS boolean
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT coalesce(latest::text::bigint - previous::text::bigint = 1, false)

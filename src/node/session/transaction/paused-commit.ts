@@ -1,6 +1,6 @@
 /**
- * A COMMIT that starts before its transaction is captured: one that runs the queries of WITH HOLD cursors (ADR 68), or one inside a
- * procedure (ADR 48). The backend captures the transaction and pauses inside the COMMIT (paused-commit.sql).
+ * A COMMIT that starts before its transaction is captured: one that runs WITH HOLD cursors or writing triggers (ADR 68), or one
+ * inside a procedure (ADR 48). The backend captures the transaction and pauses inside the COMMIT (paused-commit.sql).
  *
  * Contract
  * 1. Until the capture, the COMMIT is an ordinary running statement. It is outside the commit order, and it can fail,
@@ -14,12 +14,25 @@ import { deferred } from '../../../core/deferred.ts'
 import { AllwriteError, assert } from '../../../core/errors.ts'
 import { formatLsn, type Position } from '../../../core/ids.ts'
 import { sampleLate } from '../../contract.ts'
+import { parse } from '../../parser/parser.ts'
 import { encodeAgentStatement } from '../backend/agent-statements.ts'
 import { essentialRoundTrip, hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
 import type { Core } from '../core.ts'
 
 /** The capture call's result if the transaction must be captured inside its COMMIT. */
 export const captureDeferred = 'deferred'
+
+/**
+ * Returns true if the deferred triggers must fire inside the COMMIT. The agent otherwise fires them with SET CONSTRAINTS,
+ * which would also end the deferral for their own writes.
+ * @param calls the result of `allwrite.deferrable_triggers()`
+ */
+export function mayTriggersWrite(core: Core, calls: string): boolean {
+  if (core.temporaryObjects || core.work.schemaChanged || core.provenCode.isOutdated) return true
+  const parsed = parse(calls)
+  const query = parsed.kind === 'statements' ? parsed.pieces[0]?.node : undefined
+  return query === undefined || core.options.catalogFacts().effectsOf?.(query)?.mayWrite !== false
+}
 
 export interface PausedCapture {
   readonly kind: 'captured'

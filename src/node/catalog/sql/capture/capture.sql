@@ -18,7 +18,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     LEFT JOIN pg_index x ON x.indexrelid = l.relation
     JOIN pg_class c ON c.oid = coalesce(x.indrelid, l.relation)
     JOIN pg_namespace n ON n.oid = c.relnamespace
-   WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.mode = 'SIReadLock' AND n.nspname <> 'allwrite' AND c.relkind <> 'S'
+   WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.mode = 'SIReadLock' AND n.nspname <> 'allwrite'
+     AND c.relkind <> 'S'
 $$;
 
 -- Returns the session state on which functions in generated columns, partition keys and indexes may depend. The SQL
