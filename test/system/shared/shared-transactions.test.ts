@@ -265,3 +265,14 @@ test('a deferred foreign key is not checked before a cascade has deleted its row
     await assert.rejects(client.query('insert into task values (null, $1)', [1]), { code: '23503' })
     await ask('drop table task, project')
   }))
+
+test('a prepared statement rejects a bad parameter without waiting for its table', () =>
+  batched(async (client) => {
+    const texts = ['update typed set a = $1', 'update typed set a = $1 returning a']
+    const run = (text: string, value: string): Promise<unknown> => client.query({ name: text, text, values: [value] })
+    for (const text of texts) await run(text, '1')
+    await withClient(cluster.urlOf(1), async (holder) => {
+      await holder.query('begin; lock table typed')
+      for (const text of texts) await assert.rejects(run(text, 'bad'), { code: '22P02' })
+    })
+  }))

@@ -66,6 +66,10 @@ export class AgentPreparedStatements {
     batch.messages.push(bindUnnamed(statement.name, rest))
   }
 
+  hasCopyOf(original: number): boolean {
+    return this.#asOf === this.#names.forgotten && this.#known.get(original)?.isPrepared === true
+  }
+
   #closeOldest({ messages }: PreparedBatch): void {
     for (const [key, { name }] of this.#known) {
       this.#known.delete(key)

@@ -6,6 +6,7 @@
  */
 import { backendType } from '../../../wire/pgwire/frames.ts'
 import { describe, sync } from '../../../wire/pgwire/messages.ts'
+import { agentStatementMessages } from '../backend/agent-statements.ts'
 import { hiddenRoundTrip } from '../backend/channel.ts'
 import type { Core } from '../core.ts'
 import type { StatementDescription } from '../protocol/names.ts'
@@ -14,6 +15,12 @@ import type { StatementDescription } from '../protocol/names.ts'
 const headerBytes = 5
 /** In a RowDescription, each column's name is followed by its origin, its type and its format. */
 const [originBytes, typeBytes, formatBytes] = [6, 10, 2]
+
+/** How long a statement may wait for a lock before it runs alone instead, in ms. */
+export const lockMs = 10
+
+/** Describe locks the statement's tables, which the client's Bind would do only after it has checked its parameters. */
+const limitWait = agentStatementMessages(`SELECT pg_catalog.set_config('lock_timeout', '${lockMs}', true)`)
 
 let describedCount = 0
 
@@ -36,7 +43,7 @@ export function columnsOf(message: Buffer): string {
 export async function describePrepared(core: Core, name: string): Promise<StatementDescription | undefined> {
   let parameters: Buffer | undefined
   let columns = ''
-  const { error } = await core.raw([describe('S', name, 'latin1'), sync], {
+  const { error } = await core.raw([...limitWait, describe('S', name, 'latin1'), sync], {
     ...hiddenRoundTrip,
     sink(kind, buffer, start, end) {
       if (kind === backendType.parameters) parameters = Buffer.from(buffer.subarray(start + headerBytes, end))

@@ -5,7 +5,7 @@
  * Contract
  * - If `answered`, every member has its response. Otherwise the batch had no effect: a statement failed, a lock was not
  *   available at once, or the batch kept losing conflicts. Each statement must then run alone, which gives its client
- *   the right result. If the batch had only one statement, its error is its response.
+ *   the right result. If the batch had only one statement, its error is usually its response.
  * - It rejects only with errors that end the session that owns the backend: BackendLost before submission, or
  *   OutcomeUnknown.
  *
@@ -31,14 +31,13 @@ import { PreparedBatch } from '../backend/prepared.ts'
 import { catchUpAfterError, mayBeStaleReadError } from '../transaction/retry.ts'
 import { errorForClient } from '../protocol/response-rewriting.ts'
 import { TransactionAborted, type Captured } from '../transaction/state.ts'
+import { lockMs } from './description.ts'
 import type { BatchedStatement } from './member.ts'
 import { firstResult } from '../../util/hooks.ts'
 import { Commit } from '../transaction/commit.ts'
 
 /** The number of lost conflicts after which a batch is abandoned. Some of its statements may succeed when run alone. */
 const triesMax = 10
-/** How long a statement may delay the batch while it waits for a row lock, in ms. */
-const lockMs = 10
 
 const serializationFailure = '40001'
 const constraintViolations = '23'
@@ -105,6 +104,8 @@ export class BatchTransaction {
   readonly #recordsBoundaries: boolean
   /** The LSNs between the statements of the current attempt. */
   #boundaries = new FirstColumns()
+  /** True if the current attempt runs one statement, which may wait and fail as it would on its own backend. */
+  #isLikeAlone = false
   /** The server's error for one of the statements. */
   #error: SharedError | undefined
 
@@ -162,9 +163,9 @@ export class BatchTransaction {
   }
 
   async #report({ fields, frame }: SharedError): Promise<'answered' | 'failed'> {
-    const [only, ...more] = this.#members
+    const [only] = this.#members
     // Only the unbatched path applies a remedy, or retries after a recent remote change.
-    if (only === undefined || more.length > 0 || firstResult(this.#core.hooks.remedyOf, fields)) return 'failed'
+    if (only === undefined || !this.#isLikeAlone || firstResult(this.#core.hooks.remedyOf, fields)) return 'failed'
     // The transaction was aborted from outside, for an unknown reason. It had no effect.
     if (fields.sqlState === serializationFailure) return 'failed'
     // The copy of a prepared statement may have been parsed under another schema than its original.
@@ -262,6 +263,9 @@ export class BatchTransaction {
       prepared.bind(sql, noTypes, noParameters, batch)
       pipeline.execute(recipient)
     }
+    // Parsing a copy takes the table locks before the parameters are checked.
+    const [{ description: original } = {}, ...others] = this.#members
+    this.#isLikeAlone = others.length === 0 && (original === undefined || prepared.hasCopyOf(original.id))
     for (const sql of this.#first()) executeOwn(sql, discarded)
     for (const member of this.#members) {
       const { sql, types, values, describes, checksColumns, preparedAs, description } = member
@@ -286,7 +290,7 @@ export class BatchTransaction {
   #first(): readonly Buffer[] {
     return [
       beginSql,
-      ...(this.#members.length > 1 ? [timeoutSql] : []),
+      ...(this.#isLikeAlone ? [] : [timeoutSql]),
       ...(this.#core.options.hasDeferrable() ? [immediateSql] : []),
     ]
   }
