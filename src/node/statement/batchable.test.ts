@@ -13,7 +13,7 @@ const targetsOf = (text: string): string | undefined => {
 }
 
 test('plain writes can be batched, and each target records whether its defaults are used', () => {
-  assert.equal(targetsOf('update t set a = a + $1, b = now() where id = $2 returning a, b'), 't')
+  assert.equal(targetsOf('update t set a = a + $1, b = statement_timestamp() where id = $2 returning a, b'), 't')
   assert.equal(targetsOf("delete from public.t where b = lower('X')"), 'public.t')
   assert.equal(targetsOf('insert into t (a) values ($1) on conflict (a) do update set b = excluded.b'), 't+')
   assert.equal(targetsOf('update t set a = default'), 't+')
@@ -29,6 +29,8 @@ test('a statement that could observe the batching or leave state behind runs alo
     'update t set a = pg_backend_pid()',
     'update t set a = txid_current()',
     "update t set a = current_setting('app.user')",
+    'update t set b = now()',
+    'update t set b = current_timestamp(3)',
     "update t set a = currval('s')",
     "insert into t values (nextval('s'))",
     'update t set a = 1 where xmin = $1',

@@ -17,9 +17,10 @@ const statements = new Set(['InsertStmt', 'UpdateStmt', 'DeleteStmt'])
 /**
  * Built-in functions that depend only on their arguments, the clock, randomness, or settings that all sessions of a
  * batch queue share. Functions that expose the backend, the transaction or the session's sequence values are excluded.
+ * So is `now()`, because statements that use it as a key or a version would collide.
  */
 export const sessionIndependentFunctions: ReadonlySet<string> = new Set(
-  `now transaction_timestamp statement_timestamp clock_timestamp timezone date_trunc date_part extract age make_interval make_date make_timestamp
+  `statement_timestamp clock_timestamp timezone date_trunc date_part extract age make_interval make_date make_timestamp
    make_timestamptz to_char to_date to_timestamp to_number date_bin justify_interval isfinite random gen_random_uuid uuidv4 uuidv7
    abs ceil ceiling floor round trunc sign mod div power sqrt exp ln log greatest least width_bucket gcd lcm
    lower upper initcap length char_length character_length octet_length btrim ltrim rtrim trim lpad rpad left right substr substring
@@ -59,6 +60,7 @@ function isBlind(value: unknown): boolean {
   if (!isTree(value)) return true
   const call = value['FuncCall']
   if (isTree(call) && !sessionIndependentFunctions.has(names(call['funcname']).at(-1) ?? '')) return false
+  if (/^SVFOP_(CURRENT_|LOCAL)TIME/.test(text(tree(value['SQLValueFunction'])['op']) ?? '')) return false
   // Catalogs and system views expose the connected sessions and their locks.
   const relation = value['RangeVar']
   if (

@@ -276,3 +276,12 @@ test('a prepared statement rejects a bad parameter without waiting for its table
       for (const text of texts) await assert.rejects(run(text, 'bad'), { code: '22P02' })
     })
   }))
+
+test('the statements of different clients do not share now()', async () => {
+  for (const [at, now] of ['now()', 'current_timestamp'].entries()) {
+    await ask(`create table reading${at} (n int, at timestamptz default ${now})`)
+    for (let round = 0; round < 12; round++) await together(`insert into reading${at} values ($1)`, (i) => [i])
+    const { rows } = await ask(`select count(distinct xmin::text)::int as transactions from reading${at}`)
+    assert.deepEqual(rows, [{ transactions: 12 * clientsMax }])
+  }
+})

@@ -1,6 +1,6 @@
 /**
- * Determines the tables whose writes may be batched (queue.ts). Their defaults and checks must not inspect the session,
- * or allocate a sequence value that `lastval()` could report later.
+ * Determines the tables whose writes may be batched (queue.ts). Their defaults and checks must not inspect the session or
+ * the transaction's start time (CURRENT_TIME to LOCALTIMESTAMP), or allocate a sequence value that `lastval()` could report later.
  *
  * The set is queried once per catalog version, when the first statement needs it. Until the result arrives, no write is
  * batched.
@@ -28,7 +28,8 @@ const askingSql = `
     UNION ALL SELECT 0, oid, typdefaultbin::text, true FROM pg_catalog.pg_type WHERE typdefaultbin IS NOT NULL),
   asking AS (
     SELECT e.relation, e.type, e.defaults FROM expression e
-     WHERE EXISTS (SELECT FROM pg_catalog.regexp_matches(e.code, ':funcid (\\d+)', 'g') m, ${rowOf('pg_proc', 'm[1]::oid')} p
+     WHERE e.code ~ 'SQLVALUEFUNCTION :op [1-8] '
+        OR EXISTS (SELECT FROM pg_catalog.regexp_matches(e.code, ':funcid (\\d+)', 'g') m, ${rowOf('pg_proc', 'm[1]::oid')} p
                     WHERE p.provolatile <> 'i' AND p.proname <> ALL ($1::text[]))),
   typed (relation, type, defaults) AS (
     SELECT * FROM asking WHERE type <> 0
