@@ -6,6 +6,7 @@ import assert from 'node:assert/strict'
 import type { Socket } from 'node:net'
 import { test } from 'node:test'
 import pg from 'pg'
+import { withClient } from '#testing/client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { errorOf, fieldsOf, outcomeOf } from '#testing/errors.ts'
@@ -104,6 +105,8 @@ const statements: readonly (string | pg.QueryConfig)[] = [
      raise notice '%', current_setting('transaction_isolation');
    end $$`,
   'select count(*) from parent where note = $$seen$$',
+  'do $$ begin commit; set transaction read only; commit and chain; insert into parent values (90); end $$',
+  'do $$ declare lock int := 1; begin commit and chain; lock parent; lock := case when true then lock end; commit; end $$',
   'create table old as select generate_series(1, 25) as id',
   `do $$ declare n int; begin loop
      delete from old where id in (select id from old limit 10);
@@ -449,3 +452,32 @@ const processesOf = async (number: number): Promise<{ agentPid: number; postgres
   assert(node?.agentPid && node.postgresPid, `n${number} has no processes`)
   return { agentPid: node.agentPid, postgresPid: node.postgresPid }
 }
+
+test('a procedure that would commit uncaptured, or with a stale name or snapshot, is rejected', { skip }, async () => {
+  const tenant = (name: string): string => `create schema ${name}; create table ${name}.t (n int);
+    create procedure ${name}.add(n int) language plpgsql as 'begin insert into ${name}.t values (n); commit; end';`
+  await bench.setUp(tenant('ta') + tenant('tb'))
+  await withClient(bench.cluster().urlOf(1), async (client) => {
+    const rejects = (query: string | pg.QueryConfig): Promise<void> =>
+      assert.rejects(client.query(query), { code: '0A000' })
+    const add = { name: 'add', text: 'call add($1)', values: [1] }
+    await client.query('set search_path = ta')
+    await client.query(add)
+    for (const body of [
+      'set local session_replication_role = replica; insert into t values (2); commit;',
+      'commit; set session_replication_role = replica; insert into t values (3);',
+      'set search_path = tb; call add(4);',
+      "create or replace procedure add(n int) language plpgsql as 'begin commit; end'; call add(5);",
+      'commit; set transaction isolation level repeatable read; lock table t; insert into t values (6);',
+    ])
+      await rejects(`do $$ begin ${body} end $$`)
+    for (const path of ['tb', 'public']) {
+      await client.query(`set search_path = ${path}`)
+      await rejects(add)
+    }
+    await client.query('set search_path = ta')
+    await client.query(add)
+  })
+  await assertAllEqual(bench.cluster())
+  assert.equal(await bench.everywhere('select array(table ta.t union all table tb.t)::text'), '{1,1}')
+})

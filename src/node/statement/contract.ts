@@ -418,6 +418,8 @@ export interface WriteStatement extends Common {
   readonly deallocate?: { readonly name?: string }
   /** The statement is a CALL or DO whose PL/pgSQL code commits or rolls back. See session/procedures. */
   readonly endsTransactions?: true
+  /** The SQL that the backend has prepared for such a statement. */
+  readonly instrumentedAs?: string
   /**
    * The tables that the statement writes to. Set only if its SQL allows batching it with other clients' statements in
    * one transaction.

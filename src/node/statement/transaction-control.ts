@@ -148,13 +148,17 @@ function afterOptions(found: readonly Token[]): number {
   return at
 }
 
+function isDeclaration(found: readonly Token[], at: number): boolean {
+  const section = found.slice(0, at).findLast(({ text }) => /^(?:declare|begin)$/i.test(text))
+  return section?.text.toLowerCase() === 'declare'
+}
+
 /** Returns true for any CALL or DO statement, even if its name or code cannot be read. */
 function runsOtherCode(found: readonly Token[], at: number): boolean {
   const command = word(found, at)
   if ((command !== 'call' && command !== 'do') || !beginsStatement(found, at)) return false
   // `call varchar(9);` may declare a variable, and MERGE has THEN DO NOTHING.
-  const section = found.slice(0, at).findLast(({ text }) => /^(?:declare|begin)$/i.test(text))
-  if (section?.text.toLowerCase() === 'declare') return false
+  if (isDeclaration(found, at)) return false
   if (command === 'do') return word(found, at + 1) !== 'nothing'
   let end = at + 2
   while (word(found, end) === '.') end += 2
@@ -171,6 +175,25 @@ const continuesCase = /^(?:else|when|and|or|in|between|like|ilike|operator)$/
 /** Ends a block that runs as a subtransaction, in which COMMIT and ROLLBACK fail (2D000). */
 const endAtomic = 'EXCEPTION WHEN invalid_transaction_termination THEN RAISE; END;'
 
+/** The instrumented copies that replace a called name. */
+export interface CalledCopy {
+  readonly name: string
+  /** Identifies the originals, in the format of `allwrite.check_call()`. */
+  readonly versions: string
+}
+
+const checkCall = (called: string, { versions }: CalledCopy): string =>
+  `CALL allwrite.check_call(${quoteString(JSON.stringify([called]))}, '${versions}'); `
+
+/** `lock` may also be a variable, or a column after THEN in an SQL statement. Such a token precedes no name. */
+const isLock = (found: readonly Token[], at: number): boolean =>
+  word(found, at) === 'lock' &&
+  beginsStatement(found, at) &&
+  !isDeclaration(found, at) &&
+  /^[\w"\P{ASCII}]/u.test(word(found, at + 1) ?? '') &&
+  !/^(?:end|is|not)$/.test(word(found, at + 1) ?? '') &&
+  !continuesCase.test(word(found, at + 1) ?? '')
+
 /** COMMIT keeps ROW_COUNT, but the SET after it does not. Only a statement that processes as many rows can restore it. */
 const saveRowCount =
   ' DECLARE allwrite_count bigint; allwrite_found found%TYPE; allwrite_rows pg_catalog.refcursor;' +
@@ -184,7 +207,7 @@ const restoreRowCount =
  * so an exception that the original catches does not undo the opening.
  * @param renamed returns the replacement for a called name as written, or undefined to keep it
  */
-export function instrumentBody(code: string, renamed: (called: string) => string | undefined): string {
+export function instrumentBody(code: string, renamed: (called: string) => CalledCopy | undefined): string {
   const found = codeTokens(code)
   const edits = new Edits(code)
   const endBefore = (at: number): number => found[at - 1]?.end ?? 0
@@ -193,8 +216,14 @@ export function instrumentBody(code: string, renamed: (called: string) => string
   if (first) edits.replace(first.start, first.start, `BEGIN ${openTransaction} `)
   for (let at = 0; at < found.length; at++) {
     const name = isCall(found, at) ? calledName(found, at + 1) : undefined
-    const instead = name && renamed(textOf(found, at + 1, name.end))
-    if (name && instead !== undefined) edits.replace(found[at + 1]?.start ?? 0, endBefore(name.end), instead)
+    const start = found[at]?.start ?? 0
+    const called = name ? textOf(found, at + 1, name.end) : ''
+    const instead = name && renamed(called)
+    if (name && instead !== undefined) {
+      edits.replace(start, start, checkCall(called, instead))
+      edits.replace(found[at + 1]?.start ?? 0, endBefore(name.end), instead.name)
+    }
+    if (isLock(found, at)) edits.replace(start, start, 'CALL allwrite.check_lock(); ')
     const block = codeInside(found, at)
     if (block) {
       edits.replace(
@@ -205,7 +234,6 @@ export function instrumentBody(code: string, renamed: (called: string) => string
     }
     // A ROLLBACK in code that is not instrumented would undo the read-only guard, and open no transaction.
     if (!block && instead === undefined && runsOtherCode(found, at)) {
-      const start = found[at]?.start ?? 0
       at = statementEnd(found, at) - 1
       edits.replace(start, start, 'BEGIN ')
       edits.replace(endBefore(at + 1), endBefore(at + 1), ` ${endAtomic}`)
@@ -215,7 +243,8 @@ export function instrumentBody(code: string, renamed: (called: string) => string
     const settled = afterSettings(found, end)
     // The procedure's own SET also resets ROW_COUNT.
     const [save, restore] = readsRowCount && settled === end ? [saveRowCount, restoreRowCount] : ['', '']
-    edits.replace(endBefore(end), endBefore(end), `${save} ${readWrite}`)
+    // A chained transaction inherits its access mode.
+    edits.replace(endBefore(end), endBefore(end), word(found, at + 2) === 'chain' ? save : `${save} ${readWrite}`)
     edits.replace(endBefore(settled), endBefore(settled), ` ${openTransaction}${restore}`)
   }
   const last = found.at(-1)

@@ -22,6 +22,7 @@ import {
   readTransactionControl,
   renameCall,
   instrumentBody,
+  type CalledCopy,
   type TransactionControl,
 } from '../../statement/transaction-control.ts'
 import { copySchemaPrefix } from '../../catalog/sql/ddl/ddl.ts'
@@ -71,6 +72,16 @@ const lastPart = /(?:"(?:[^"]|"")*"|[^."]*)$/
 const copyName = ({ called, namespace }: Called): string =>
   `${copySchemaPrefix}${namespace}.${lastPart.exec(called)?.[0] ?? ''}`
 
+function copyOf(overloads: readonly Called[]): CalledCopy | undefined {
+  const sorted = overloads.toSorted((a, b) => Number(a.oid) - Number(b.oid))
+  return (
+    sorted[0] && {
+      name: copyName(sorted[0]),
+      versions: sorted.map(({ oid, version }) => `${oid}:${version}`).join(' '),
+    }
+  )
+}
+
 /** One session's state for procedures. */
 export interface ProcedureSession {
   readonly core: Core
@@ -80,6 +91,8 @@ export interface ProcedureSession {
    * schema's name and a dot.
    */
   readonly shownSchemas: Map<string, string>
+  /** Maps the schema of each instrumented copy to that of its original. */
+  readonly originalSchemas: Map<string, string>
 }
 
 /**
@@ -90,10 +103,12 @@ export interface ProcedureSession {
  * @throws as Core.exchange, or the server's error for creating a copy
  */
 export async function instrumentStatement(
-  { core, services, shownSchemas }: ProcedureSession,
-  { tag, text }: WriteStatement,
+  session: ProcedureSession,
+  statement: WriteStatement,
   isPrepared = false,
 ): Promise<string | undefined | AllwriteError> {
+  const { core, services, shownSchemas, originalSchemas } = session
+  const { tag, text } = statement
   const code = tag === 'DO' ? codeIn(text) : undefined
   const own = code === undefined ? undefined : readTransactionControl(code)
   const name = code === undefined ? nameCalled(text) : undefined
@@ -106,14 +121,15 @@ export async function instrumentStatement(
   const hasSnapshot = core.state === 'implicit' || core.state === 'explicit'
   if (hasSnapshot && !(await services.areCurrent([...found.values()].flat())))
     return isPrepared ? changedProcedureError() : undefined
-  const renamed = (called: string): string | undefined => {
-    const [first] = found.get(called) ?? []
-    return first && ending.has(called) ? copyName(first) : undefined
-  }
+  const renamed = (called: string): CalledCopy | undefined =>
+    ending.has(called) ? copyOf(found.get(called) ?? []) : undefined
+  if (name !== undefined && (await callsOtherSchema(session, statement, found.get(name) ?? [])))
+    return otherSchemaError()
   for (const called of ending) {
     // Also copy overloads that end no transactions, because the server chooses by the arguments.
     for (const row of found.get(called) ?? []) {
       shownSchemas.set(`${copySchemaPrefix}${row.namespace}`, row.visible ? '' : `${row.schema}.`)
+      originalSchemas.set(`${copySchemaPrefix}${row.namespace}`, row.schema)
       const source = row.language === 'plpgsql' ? instrumentBody(row.source, renamed) : null
       await services.createInstrumentedCopy(row.oid, source)
     }
@@ -121,8 +137,35 @@ export async function instrumentStatement(
   const refreshed = hasSnapshot ? await core.call('refresh_catalog_cache', []) : undefined
   if (refreshed?.error) return errorOf(refreshed.error)
   if (code !== undefined) return doBlock(instrumentBody(code, renamed))
-  return name === undefined ? undefined : renameCall(text, renamed(name) ?? name)
+  return name === undefined ? undefined : renameCall(text, renamed(name)?.name ?? name)
 }
+
+/**
+ * Returns true if a prepared CALL names a copy that the search path no longer leads to.
+ * @param current the procedures that its original name has now
+ */
+async function callsOtherSchema(
+  { core, originalSchemas }: ProcedureSession,
+  { instrumentedAs }: WriteStatement,
+  [current]: readonly Called[],
+): Promise<boolean> {
+  const copy = instrumentedAs && nameCalled(instrumentedAs)
+  if (!copy) return false
+  if (current) return copyName(current) !== copy
+  // If the procedure was dropped, the server reports that.
+  const original = copy.replace(/^[^.]*/, (schema) => originalSchemas.get(schema) ?? schema)
+  const found = await follow(core, [original])
+  return found instanceof AllwriteError || found.get(original)?.length !== 0
+}
+
+const otherSchemaError = (): AllwriteError =>
+  new AllwriteError(
+    'unsupported',
+    'cannot run a prepared call of a procedure that ends transactions under another search path',
+    {
+      hint: 'Qualify its name with the schema, or do not prepare the call.',
+    },
+  )
 
 const changedProcedureError = (): AllwriteError =>
   new AllwriteError('unsupported', 'cannot run a prepared call of a procedure that changed during this transaction', {

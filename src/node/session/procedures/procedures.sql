@@ -116,6 +116,8 @@ DO $$ BEGIN
       FOR EACH ROW EXECUTE FUNCTION allwrite.allwrite_at_commit();
   END IF;
 END $$;
+-- If the procedure has changed session_replication_role, the trigger must still fire, and reject the transaction.
+ALTER TABLE allwrite.procedure ENABLE ALWAYS TRIGGER at_commit;
 
 -- Discards the pending commit trigger. The agent calls this after its BEGIN has taken over the command's last
 -- transaction, which it then captures like any other. Without the agent's secret, the trigger raises an error.
@@ -151,6 +153,29 @@ BEGIN
 END $$;
 CREATE OR REPLACE FUNCTION allwrite.procedures_called(names text) RETURNS text
 LANGUAGE sql STABLE AS $$ SELECT allwrite.procedures_in($1, pg_catalog.current_schemas(false)) $$;
+
+-- Precedes each nested call of a copy, because the name was resolved when the outer command began.
+-- called: a JSON array with that name. versions: the OIDs and versions of the procedures that it had then.
+CREATE OR REPLACE PROCEDURE allwrite.check_call(called text, versions text)
+LANGUAGE plpgsql AS $$
+BEGIN
+  IF (SELECT pg_catalog.string_agg(pg_catalog.concat(p.oid, ':', p.version), ' ' ORDER BY p.oid)
+        FROM pg_catalog.jsonb_to_recordset(allwrite.procedures_called(called)::pg_catalog.jsonb)
+             AS p (oid pg_catalog.oid, version pg_catalog.text)) OPERATOR(pg_catalog.=) versions THEN
+    RETURN;
+  END IF;
+  RAISE EXCEPTION 'cannot call a procedure that ends transactions, because it or the search path has changed'
+    USING ERRCODE = '0A000', HINT = 'Qualify its name with the schema, or call it in a separate command.';
+END $$;
+
+-- Precedes each LOCK TABLE. open_transaction() has taken the snapshot, so the lock would not make it current.
+CREATE OR REPLACE PROCEDURE allwrite.check_lock()
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF current_setting('transaction_isolation') IN ('read committed', 'read uncommitted') THEN RETURN; END IF;
+  RAISE EXCEPTION 'LOCK TABLE above READ COMMITTED is not supported in a procedure that ends transactions'
+    USING ERRCODE = '0A000', HINT = 'Use READ COMMITTED, or control the transaction from the client.';
+END $$;
 
 -- Makes an open transaction see the copies that another connection has just written. PostgreSQL processes pending cache
 -- invalidations whenever it opens a relation by name, which a cached plan would not do.

@@ -35,7 +35,7 @@ export class ProcedureRunner {
   readonly editError = (frame: Buffer): Buffer => hideInstrumentedCopies(frame, this.#session.shownSchemas)
 
   constructor(core: Core, services: ProcedureServices) {
-    this.#session = { core, services, shownSchemas: new Map() }
+    this.#session = { core, services, shownSchemas: new Map(), originalSchemas: new Map() }
   }
 
   /** See {@link instrumentStatement}. */

@@ -299,7 +299,8 @@ class BatchRequest extends Execution {
     if (this.#hasUnsentStatements) return Promise.resolve(this.flush()).then((stop) => stop ?? this.#parse(bytes))
     return this.#procedures.instrument(classified).then((instrumented) => {
       if (instrumented instanceof AllwriteError) return this.#refuseParse(instrumented)
-      return instrumented === undefined ? asWritten(ordinary) : parsed(classified, instrumented)
+      if (instrumented === undefined) return asWritten(ordinary)
+      return parsed({ ...classified, instrumentedAs: instrumented }, instrumented)
     })
   }
 
