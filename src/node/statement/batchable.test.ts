@@ -13,7 +13,7 @@ const targetsOf = (text: string): string | undefined => {
 }
 
 test('plain writes can be batched, and each target records whether its defaults are used', () => {
-  assert.equal(targetsOf('update t set a = a + $1, b = statement_timestamp() where id = $2 returning a, b'), 't')
+  assert.equal(targetsOf('update t set a = a + $1, b = lower($3) where id = $2 returning a, b'), 't')
   assert.equal(targetsOf("delete from public.t where b = lower('X')"), 'public.t')
   assert.equal(targetsOf('insert into t (a) values ($1) on conflict (a) do update set b = excluded.b'), 't+')
   assert.equal(targetsOf('update t set a = default'), 't+')
