@@ -112,8 +112,11 @@ BEGIN
   RETURN allwrite.queue_capture(nonce, since, pool);
 END $$;
 
+-- Releases up to 0.4.0 used this function. After a downgrade, they must not find an overload of it.
 DROP FUNCTION IF EXISTS allwrite.requeue_capture(tid, boolean, text[]);
-CREATE OR REPLACE FUNCTION allwrite.requeue_capture(place tid, previous cid, complete text[]) RETURNS void
+
+-- Queues the trigger again.
+CREATE OR REPLACE FUNCTION allwrite.refire_capture(place tid, previous cid, complete text[]) RETURNS void
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 BEGIN
   SET CONSTRAINTS allwrite.after_cursors DEFERRED;
@@ -165,7 +168,7 @@ BEGIN
   END IF;
   -- The agent may have made the constraints immediate. A cursor's writes may rely on their being deferred.
   SET CONSTRAINTS ALL DEFERRED;
-  EXECUTE format('DECLARE %I NO SCROLL CURSOR WITH HOLD FOR SELECT allwrite.requeue_capture(%L, NULL, %L)', own, place, declared);
+  EXECUTE format('DECLARE %I NO SCROLL CURSOR WITH HOLD FOR SELECT allwrite.refire_capture(%L, NULL, %L)', own, place, declared);
   PERFORM allwrite.run_first(own);
   RETURN true;
 END $$;
@@ -205,9 +208,9 @@ BEGIN
   context := pg_catalog.split_part(context, E'\n', 2);
   -- If a user's SET CONSTRAINTS has fired the trigger instead of the COMMIT, it starts over.
   IF context OPERATOR(pg_catalog.!~) '^(PL/pgSQL function .* at COMMIT)?$' THEN
-    PERFORM allwrite.requeue_capture(NEW.ctid, NULL, NEW.complete);
+    PERFORM allwrite.refire_capture(NEW.ctid, NULL, NEW.complete);
   ELSIF NOT allwrite.fires_alone(NEW.previous, NEW.cmin) THEN
-    PERFORM allwrite.requeue_capture(NEW.ctid, NEW.cmin, NEW.complete);
+    PERFORM allwrite.refire_capture(NEW.ctid, NEW.cmin, NEW.complete);
   ELSIF allwrite.await_cursors(NEW.ctid, NEW.complete) THEN
     NULL;
   ELSIF NEW.nonce IS NULL THEN
@@ -225,7 +228,7 @@ BEGIN
   RETURN NULL;
 END $$;
 
-REVOKE ALL ON FUNCTION allwrite.queue_capture(text, pg_lsn, text), allwrite.requeue_capture(tid, cid, text[]), allwrite.await_cursors(tid, text[]),
+REVOKE ALL ON FUNCTION allwrite.queue_capture(text, pg_lsn, text), allwrite.refire_capture(tid, cid, text[]), allwrite.await_cursors(tid, text[]),
   allwrite.run_first(text), allwrite.await_agent(text), allwrite.pause_commit(text, pg_lsn, text, text), allwrite.capture_after_cursors() FROM PUBLIC;
 
 DO $$ BEGIN
