@@ -209,6 +209,13 @@ test('a procedure’s last transaction ends with its batch, and a Flush returns 
     ['do $$ begin set default_transaction_read_only = on; commit; end $$'],
     ["select load('read-only')"],
     ['reset all'],
+    ...['commit', 'commit and chain', 'rollback', 'commit; set transaction read write', 'commit; commit'].flatMap(
+      (end) => [
+        [`do $$ begin set default_transaction_read_only = on; ${end}; perform load('${end}'); end $$`],
+        ['show default_transaction_read_only'],
+        ['reset all'],
+      ],
+    ),
   ]
   const content = "select string_agg(what, ' ' order by what) as all from loaded"
   try {

@@ -6,6 +6,7 @@ import { nameCalled, readTransactionControl, renameCall, instrumentBody } from '
 before(loadParser)
 
 const same = (): undefined => undefined
+const reopen = 'CALL allwrite.apply_read_only_default(); CALL allwrite.open_transaction();'
 
 test('COMMIT and ROLLBACK are recognized only as statements', () => {
   const ends = (code: string): boolean => readTransactionControl(code).ends
@@ -50,7 +51,7 @@ begin
   for i in 1..3 loop
     insert into t values ('é', i);
     commit; SET TRANSACTION READ WRITE; -- done
-    set transaction isolation level repeatable read; CALL allwrite.open_transaction(); CALL allwrite.check_call('["s.next"]', '1:2'); call "twin of s".next(i);
+    set transaction isolation level repeatable read; ${reopen} CALL allwrite.check_call('["s.next"]', '1:2'); call "twin of s".next(i);
   end loop;
 exception when others then null;
 end; END
@@ -58,7 +59,7 @@ end; END
   )
   assert.equal(
     instrumentBody('begin rollback; end', same),
-    'BEGIN CALL allwrite.open_transaction(); begin rollback; SET TRANSACTION READ WRITE; CALL allwrite.open_transaction(); end; END',
+    `BEGIN CALL allwrite.open_transaction(); begin rollback; SET TRANSACTION READ WRITE; ${reopen} end; END`,
   )
 })
 
@@ -71,7 +72,7 @@ test('nested DO blocks are instrumented too', () => {
   assert.equal(
     instrumentBody(code, (called) => ({ name: `twin.${called}`, versions: '1:2' })),
     `BEGIN ${open} begin do 'BEGIN ${open} begin CALL allwrite.check_call(''["p"]'', ''1:2''); call twin.p($x$y$x$); end; END'; do language plpgsql ` +
-      `' BEGIN ${open} begin commit; SET TRANSACTION READ WRITE; ${open} raise notice ''it''''s''; end; END '; end; END`,
+      `' BEGIN ${open} begin commit; SET TRANSACTION READ WRITE; ${reopen} raise notice ''it''''s''; end; END '; end; END`,
   )
 })
 

@@ -24,6 +24,7 @@ export interface TransactionControl {
 const openTransaction = 'CALL allwrite.open_transaction();'
 /** A new transaction starts with the session's default, READ ONLY, until it is opened. */
 const readWrite = 'SET TRANSACTION READ WRITE;'
+const applyDefault = 'CALL allwrite.apply_read_only_default(); '
 
 const word = (found: readonly Token[], at: number): string | undefined => found[at]?.text.toLowerCase()
 
@@ -244,8 +245,10 @@ export function instrumentBody(code: string, renamed: (called: string) => Called
     // The procedure's own SET also resets ROW_COUNT.
     const [save, restore] = readsRowCount && settled === end ? [saveRowCount, restoreRowCount] : ['', '']
     // A chained transaction inherits its access mode.
-    edits.replace(endBefore(end), endBefore(end), word(found, at + 2) === 'chain' ? save : `${save} ${readWrite}`)
-    edits.replace(endBefore(settled), endBefore(settled), ` ${openTransaction}${restore}`)
+    const isChained = word(found, at + 2) === 'chain'
+    const hasMode = isChained || found.slice(end, settled).some(({ text }) => text.toLowerCase() === 'write')
+    edits.replace(endBefore(end), endBefore(end), isChained ? save : `${save} ${readWrite}`)
+    edits.replace(endBefore(settled), endBefore(settled), ` ${hasMode ? '' : applyDefault}${openTransaction}${restore}`)
   }
   const last = found.at(-1)
   if (last) edits.replace(last.end, last.end, last.text === ';' ? ' END' : '; END')

@@ -157,6 +157,8 @@ export const statements: Readonly<Record<string, (context: Context) => readonly 
     [`call @.batches($1, ${procedureFails.always})`, key],
     `do $$ begin insert into @.log values (${key}, 'a'); commit; insert into @.log values (${key}, 'b'); ` +
       `if ${procedureFails.never} then raise 'stop'; end if; end $$`,
+    `do $$ begin insert into @.log values (${key}, 'a'); set default_transaction_read_only = on; commit; ` +
+      `insert into @.log select ${key}, 'b' where ${procedureFails.always}; end $$`,
   ],
   ddl: ({ pick, key, session }) => [
     'select * from @.shape order by id',

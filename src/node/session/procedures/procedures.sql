@@ -67,6 +67,17 @@ BEGIN
   PERFORM allwrite.tell_agent(concat_ws(' ', opened.token, 'begun', opened.number));
 END $$;
 
+-- Precedes open_transaction() unless the code chooses the access mode. If the code has turned the default on, the new
+-- transaction is read-only. The read-only guard has the same value, but its source is `client`.
+CREATE OR REPLACE PROCEDURE allwrite.apply_read_only_default()
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF EXISTS (SELECT FROM pg_show_all_settings()
+              WHERE name = 'default_transaction_read_only' AND setting = 'on' AND source = 'session') THEN
+    SET TRANSACTION READ ONLY;
+  END IF;
+END $$;
+
 -- Captures the transaction, and waits until it may commit. No user code may run afterwards.
 -- caller: the context line of the COMMIT, or an empty string if the end of the command commits.
 CREATE OR REPLACE FUNCTION allwrite.commit_procedure_transaction(caller text) RETURNS void
