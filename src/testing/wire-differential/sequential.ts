@@ -303,10 +303,11 @@ export const playSequential = async (lane: Lane, script: Script, gate?: FaultGat
     const isAnswered = !one.responses.flat().some((event) => event === hang || event === disconnected)
     if (isAnswered && isReplayed(lane, wanted) && compareResponses(step, wanted, one.responses, true))
       return endAt('a serialization failure')
-    // The steps after a difference would show nothing new, and might block.
-    const failure = isInterrupted ? undefined : compareResponses(step, wanted, one.responses, false)
-    if (failure && mayHaveTimedOut(log.history.slice(logged), performance.now() - startMs, failure))
+    const difference = compareResponses(step, wanted, one.responses, false)
+    if (difference && mayHaveTimedOut(log.history.slice(logged), performance.now() - startMs, difference))
       return endAt('a slow try-lock')
+    // The steps after a difference would show nothing new, and might block.
+    const failure = isInterrupted ? undefined : difference
     mayHaveLaterSnapshot ||=
       sinceFixedSnapshot.test(log.history) && (one.followsKill || lateParseOrders(played).length > 0)
     if (failure !== undefined && mayHaveLaterSnapshot) isInterrupted = true
