@@ -30,6 +30,8 @@ test('a statement that could observe the batching or leave state behind runs alo
     'update t set a = txid_current()',
     "update t set a = current_setting('app.user')",
     'update t set b = now()',
+    "update t set b = 'NOW'",
+    "update t set b = tstzrange '[today,)'",
     'update t set b = current_timestamp(3)',
     "update t set a = currval('s')",
     "insert into t values (nextval('s'))",

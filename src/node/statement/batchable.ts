@@ -42,6 +42,9 @@ export const sessionIndependentFunctions: ReadonlySet<string> = new Set(
  */
 const systemColumns: ReadonlySet<string> = new Set(['xmin', 'xmax', 'cmin', 'cmax', 'ctid', 'tableoid'])
 
+/** Matches text that, as a date or time, would depend on the start of the transaction that reads it. */
+export const relativeTime = /(?<![a-z])(?:now|today|tomorrow|yesterday)(?![a-z])/i
+
 /**
  * Returns the target tables of a batchable statement, or undefined if it must run alone.
  * @param statement a statement that runs no opaque code
@@ -61,6 +64,7 @@ function isBlind(value: unknown): boolean {
   const call = value['FuncCall']
   if (isTree(call) && !sessionIndependentFunctions.has(names(call['funcname']).at(-1) ?? '')) return false
   if (/^SVFOP_(CURRENT_|LOCAL)TIME/.test(text(tree(value['SQLValueFunction'])['op']) ?? '')) return false
+  if (relativeTime.test(text(tree(tree(value['A_Const'])['sval'])['sval']) ?? '')) return false
   // Catalogs and system views expose the connected sessions and their locks.
   const relation = value['RangeVar']
   if (

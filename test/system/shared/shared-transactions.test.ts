@@ -278,10 +278,37 @@ test('a prepared statement rejects a bad parameter without waiting for its table
   }))
 
 test('the statements of different clients do not share now()', async () => {
-  for (const [at, now] of ['now()', 'current_timestamp'].entries()) {
-    await ask(`create table reading${at} (n int, at timestamptz default ${now})`)
-    for (let round = 0; round < 12; round++) await together(`insert into reading${at} values ($1)`, (i) => [i])
+  const ways = [
+    { byDefault: 'now()' },
+    { byDefault: 'current_timestamp' },
+    { value: "'now'" },
+    { value: '$2', parameters: ['now'] },
+  ]
+  for (const [at, { byDefault = 'null', value = 'default', parameters = [] }] of ways.entries()) {
+    await ask(`create table reading${at} (n int, at timestamptz default ${byDefault})`)
+    for (let round = 0; round < 12; round++)
+      await together(`insert into reading${at} values ($1, ${value})`, (i) => [i, ...parameters])
     const { rows } = await ask(`select count(distinct xmin::text)::int as transactions from reading${at}`)
     assert.deepEqual(rows, [{ transactions: 12 * clientsMax }])
   }
 })
+
+test('a statement that is prepared anew reads its literals under the current schema and settings', () =>
+  batched(async (client, warm) => {
+    await ask("create type mood as enum ('a', 'b'); create table noted (id int, at timestamptz, mood mood)")
+    const text = "insert into noted values ($1, '2020-01-01', 'a')"
+    const changes = [
+      "set timezone = 'UTC'",
+      "set timezone = 'Asia/Tokyo'",
+      "alter type mood rename value 'a' to 'c'; alter type mood rename value 'b' to 'a'",
+    ]
+    for (const [id, change] of changes.entries()) {
+      await client.query(change)
+      await warm()
+      await client.query({ name: `noted${id}`, text, values: [-1] })
+      await client.query({ name: `noted${id}`, text, values: [id] })
+    }
+    const { rows } = await ask(`select concat_ws(' ', extract(hour from at at time zone 'UTC'), mood) as row
+      from noted where id >= 0 order by id`)
+    assert.deepEqual(rows, [{ row: '0 c' }, { row: '15 c' }, { row: '15 a' }])
+  }))

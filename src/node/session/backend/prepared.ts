@@ -22,6 +22,9 @@ interface Statement {
   isPrepared: boolean
 }
 
+const keyOf = (sql: Buffer, types: Buffer, scope: string): string =>
+  `${scope}\0${types.toString('latin1')}${sql.toString('latin1')}`
+
 /** Messages that are sent together, with one Sync. */
 export class PreparedBatch {
   readonly messages: Buffer[] = []
@@ -35,8 +38,8 @@ export class PreparedBatch {
 
 export class AgentPreparedStatements {
   readonly #names: StatementNames
-  /** Statements by their original, or by parameter types and SQL. */
-  readonly #known = new Map<number | string, Statement>()
+  /** Statements by {@link keyOf}. */
+  readonly #known = new Map<string, Statement>()
   #asOf = 0
   #count = 0
 
@@ -46,13 +49,13 @@ export class AgentPreparedStatements {
 
   /**
    * Adds a Bind of the unnamed portal, preceded by a Parse if the statement is not prepared yet.
-   * @param original identifies the client's prepared statement that this one copies. Equal SQL is not enough, because
-   * Parse fixes the result's types and literals such as 'now'
+   * @param scope identifies the schema and the settings, if they matter. Parse fixes the result's types and the values
+   * of literals, so equal SQL is not enough for a client's statement
    */
-  bind(sql: Buffer, types: Buffer, rest: Buffer, batch: PreparedBatch, original?: number): void {
+  bind(sql: Buffer, types: Buffer, rest: Buffer, batch: PreparedBatch, scope = ''): void {
     // DISCARD ALL or DEALLOCATE ALL may have run.
     if (this.#asOf !== this.#names.forgotten) this.forget()
-    const key = original ?? types.toString('latin1') + sql.toString('latin1')
+    const key = keyOf(sql, types, scope)
     let statement = this.#known.get(key)
     if (statement === undefined) {
       if (this.#known.size >= preparedMax) this.#closeOldest(batch)
@@ -66,8 +69,8 @@ export class AgentPreparedStatements {
     batch.messages.push(bindUnnamed(statement.name, rest))
   }
 
-  hasCopyOf(original: number): boolean {
-    return this.#asOf === this.#names.forgotten && this.#known.get(original)?.isPrepared === true
+  has(sql: Buffer, types: Buffer, scope: string): boolean {
+    return this.#asOf === this.#names.forgotten && this.#known.get(keyOf(sql, types, scope))?.isPrepared === true
   }
 
   #closeOldest({ messages }: PreparedBatch): void {

@@ -22,8 +22,6 @@ export const lockMs = 10
 /** Describe locks the statement's tables, which the client's Bind would do only after it has checked its parameters. */
 const limitWait = agentStatementMessages(`SELECT pg_catalog.set_config('lock_timeout', '${lockMs}', true)`)
 
-let describedCount = 0
-
 /** Returns the names and types of the columns in a RowDescription. */
 export function columnsOf(message: Buffer): string {
   let columns = ''
@@ -51,7 +49,7 @@ export async function describePrepared(core: Core, name: string): Promise<Statem
     },
   })
   if (error !== undefined || parameters === undefined) return undefined
-  const description = { id: (describedCount += 1), parameters, columns }
+  const description = { parameters, columns }
   core.names.described(name, description)
   return description
 }

@@ -11,6 +11,7 @@ import type { ClientFrame } from '../../../login/client-input.ts'
 import { batchTypes } from '../protocol/batch.ts'
 import type { Core } from '../core.ts'
 import { announcedBytesMax } from '../transaction/commit.ts'
+import { relativeTime } from '../../statement/batchable.ts'
 import type { ClassifiedStatement, WriteStatement } from '../../statement/contract.ts'
 import { announceCommit, reportCommit } from '../protocol/pool-reports.ts'
 import { decodeAndClassify } from '../protocol/decode-sql.ts'
@@ -191,12 +192,14 @@ export function batchedStatementFromExtended(core: Core, first: ClientFrame): Ba
   if (frame?.type !== type.execute || readExecute(frame.bytes) !== '' || frame.bytes.readUInt32BE(6) !== 0)
     return undefined
   if (next()?.type !== type.sync) return undefined
+  const values = bind.subarray(5 + 1 + Buffer.byteLength(name, 'latin1') + 1)
+  if (relativeTime.test(values.toString('latin1'))) return undefined
   return new BatchedStatement(core, {
     statement: prepared,
     sql: parsed?.sql ?? Buffer.from(prepared.text, core.encoding),
     types: parsed?.types ?? noTypes,
     preparedAs: parsed === undefined ? name : undefined,
-    values: bind.subarray(5 + 1 + Buffer.byteLength(name, 'latin1') + 1),
+    values,
     describes,
     more: at,
     simple: false,

@@ -75,11 +75,11 @@ export class BatchQueues {
    * Queues a statement. Resolves when it has committed and its response is ready, or when it must run alone. @param
    * settings the settings of its session
    */
-  join(member: BatchedStatement, { fingerprint, context }: Settings): Promise<BatchedResult> {
-    const key = `${fingerprint} ${context}`
+  join(member: BatchedStatement, settings: Settings): Promise<BatchedResult> {
+    const key = `${settings.fingerprint} ${settings.context}`
     let queue = this.#batchQueues.get(key)
     if (queue === undefined) {
-      queue = new Queue(context, this.#keepsHistory, () => this.#batchQueues.delete(key))
+      queue = new Queue(settings, this.#keepsHistory, () => this.#batchQueues.delete(key))
       this.#batchQueues.set(key, queue)
     }
     const joined = queue
@@ -98,7 +98,7 @@ interface Group {
 }
 
 class Queue {
-  readonly #context: string
+  readonly #settings: Settings
   readonly #keepsHistory: () => boolean
   readonly #onEmpty: () => void
   #waiting: Waiting[] = []
@@ -111,8 +111,8 @@ class Queue {
   #unpipelinedRuns = 0
   #timer: NodeJS.Timeout | undefined
 
-  constructor(context: string, keepsHistory: () => boolean, onEmpty: () => void) {
-    this.#context = context
+  constructor(settings: Settings, keepsHistory: () => boolean, onEmpty: () => void) {
+    this.#settings = settings
     this.#keepsHistory = keepsHistory
     this.#onEmpty = onEmpty
   }
@@ -198,7 +198,7 @@ class Queue {
     const transaction = new BatchTransaction(
       core,
       members.map(({ member }) => member),
-      this.#context,
+      this.#settings,
       this.#keepsHistory(),
     )
     try {

@@ -28,6 +28,7 @@ import type { RoundTripResult } from '../backend/channel.ts'
 import { waitForLocalCommits, type Conflict } from '../../contract.ts'
 import type { Core } from '../core.ts'
 import { PreparedBatch } from '../backend/prepared.ts'
+import type { Settings } from '../backend/settings-cache.ts'
 import { catchUpAfterError, mayBeStaleReadError } from '../transaction/retry.ts'
 import { errorForClient } from '../protocol/response-rewriting.ts'
 import { TransactionAborted, type Captured } from '../transaction/state.ts'
@@ -100,7 +101,7 @@ interface Exchanged {
 export class BatchTransaction {
   readonly #core: Core
   readonly #members: readonly BatchedStatement[]
-  readonly #context: string
+  readonly #settings: Settings
   readonly #recordsBoundaries: boolean
   /** The LSNs between the statements of the current attempt. */
   #boundaries = new FirstColumns()
@@ -110,13 +111,13 @@ export class BatchTransaction {
   #error: SharedError | undefined
 
   /**
-   * @param context the session context that all members share
+   * @param settings the settings that all members share
    * @param recordsBoundaries true if an undo must be able to reverse each statement alone
    */
-  constructor(core: Core, members: readonly BatchedStatement[], context: string, recordsBoundaries: boolean) {
+  constructor(core: Core, members: readonly BatchedStatement[], settings: Settings, recordsBoundaries: boolean) {
     this.#core = core
     this.#members = members
-    this.#context = context
+    this.#settings = settings
     this.#recordsBoundaries = recordsBoundaries
   }
 
@@ -222,7 +223,7 @@ export class BatchTransaction {
   ): Promise<Exchanged & { readonly capture: string | undefined }> {
     const core = this.#core
     if (!this.#members.some(({ statement }) => statement.mayLock)) {
-      pushCapture(core.prepared, nonce, this.#context, pipeline.batch)
+      pushCapture(core.prepared, nonce, this.#settings.context, pipeline.batch)
       const exchanged = await this.#exchange(pipeline)
       return { ...exchanged, capture: exchanged.values.at(-1) }
     }
@@ -264,13 +265,15 @@ export class BatchTransaction {
       pipeline.execute(recipient)
     }
     // Parsing a copy takes the table locks before the parameters are checked.
-    const [{ description: original } = {}, ...others] = this.#members
-    this.#isLikeAlone = others.length === 0 && (original === undefined || prepared.hasCopyOf(original.id))
+    const scope = `${this.#core.options.catalogState()} ${this.#settings.fingerprint}`
+    const needsCopy = ({ sql, types, description }: BatchedStatement): boolean =>
+      description !== undefined && !prepared.has(sql, types, scope)
+    this.#isLikeAlone = this.#members.length === 1 && !this.#members.some(needsCopy)
     for (const sql of this.#first()) executeOwn(sql, discarded)
     for (const member of this.#members) {
       const { sql, types, values, describes, checksColumns, preparedAs, description } = member
       if (this.#recordsBoundaries && member !== this.#members[0]) executeOwn(boundarySql, this.#boundaries)
-      if (description !== undefined && preparedAs !== '') prepared.bind(sql, types, values, batch, description.id)
+      if (description !== undefined && preparedAs !== '') prepared.bind(sql, types, values, batch, scope)
       else {
         // Close it first, because a failed batch may have left it behind. Close it again immediately, because the
         // portal keeps the plan.

@@ -15,8 +15,8 @@ const namesMax = 10_000
 /** The server ignores the bytes of a name beyond this length (NAMEDATALEN - 1). */
 const nameBytesMax = 63
 
-/** An empty list of parameter types: a count of zero. */
-const noTypes = Buffer.alloc(2)
+/** A list of parameter types begins with their count. */
+const countBytes = 2
 
 const keyOf = (name: string): string => (name.length > nameBytesMax ? name.slice(0, nameBytesMax) : name)
 
@@ -52,8 +52,6 @@ const mayBeOpaque = (statement: ClassifiedStatement): boolean =>
 
 /** The types that the server has fixed for a prepared statement. */
 export interface StatementDescription {
-  /** Differs for each Parse in this thread. */
-  readonly id: number
   /** Encoded as in a Parse message. */
   readonly parameters: Buffer
   /** The names and types of the result's columns. */
@@ -64,8 +62,8 @@ export class StatementNames {
   readonly #statements = new NameMap<ClassifiedStatement>()
   readonly #overlay = new NameMap<ClassifiedStatement>()
   readonly #portals = new NameMap<ClassifiedStatement>()
-  /** The parameter types that each statement was last parsed with, encoded as in the Parse message. */
-  readonly #types = new NameMap<Buffer>()
+  /** Whether the last Parse of each statement has declared parameter types. */
+  readonly #declaresTypes = new NameMap<boolean>()
   readonly #descriptions = new NameMap<StatementDescription>()
   /** The number of times that all of the backend's prepared statements may have been removed. */
   forgotten = 0
@@ -76,10 +74,9 @@ export class StatementNames {
   parsing(name: string, statement: ClassifiedStatement, types: Buffer): void {
     this.#overlay.set(name, statement)
     this.#descriptions.delete(name)
-    this.#types.delete(name)
-    // Copy the bytes, so that they do not keep the message's whole chunk alive.
-    this.#types.set(name, types.length === noTypes.length ? noTypes : Buffer.from(types))
-    trim(this.#types)
+    this.#declaresTypes.delete(name)
+    this.#declaresTypes.set(name, types.length !== countBytes)
+    trim(this.#declaresTypes)
     if (name === '') this.unnamedLive = true
   }
 
@@ -153,7 +150,7 @@ export class StatementNames {
 
   /** Returns the statement if the server has parsed it and it declares no parameters. */
   withoutParameters(name: string): ClassifiedStatement | undefined {
-    return this.#types.get(name) === noTypes && !this.#overlay.has(name) ? this.#statements.get(name) : undefined
+    return this.#declaresTypes.get(name) === false && !this.#overlay.has(name) ? this.#statements.get(name) : undefined
   }
 
   portal(name: string): ClassifiedStatement | undefined {
