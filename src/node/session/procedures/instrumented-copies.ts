@@ -82,17 +82,14 @@ function copyOf(overloads: readonly Called[]): CalledCopy | undefined {
   )
 }
 
+/** Maps the schema of each instrumented copy to that of its original. */
+export type OriginalSchemas = Map<string, Pick<Called, 'schema' | 'visible'>>
+
 /** One session's state for procedures. */
 export interface ProcedureSession {
   readonly core: Core
   readonly services: ProcedureServices
-  /**
-   * Maps the schema of each instrumented copy to the prefix shown to the client: either nothing, or the original
-   * schema's name and a dot.
-   */
-  readonly shownSchemas: Map<string, string>
-  /** Maps the schema of each instrumented copy to that of its original. */
-  readonly originalSchemas: Map<string, string>
+  readonly originalSchemas: OriginalSchemas
 }
 
 /**
@@ -107,7 +104,7 @@ export async function instrumentStatement(
   statement: WriteStatement,
   isPrepared = false,
 ): Promise<string | undefined | AllwriteError> {
-  const { core, services, shownSchemas, originalSchemas } = session
+  const { core, services, originalSchemas } = session
   const { tag, text } = statement
   const code = tag === 'DO' ? codeIn(text) : undefined
   const own = code === undefined ? undefined : readTransactionControl(code)
@@ -128,8 +125,7 @@ export async function instrumentStatement(
   for (const called of ending) {
     // Also copy overloads that end no transactions, because the server chooses by the arguments.
     for (const row of found.get(called) ?? []) {
-      shownSchemas.set(`${copySchemaPrefix}${row.namespace}`, row.visible ? '' : `${row.schema}.`)
-      originalSchemas.set(`${copySchemaPrefix}${row.namespace}`, row.schema)
+      originalSchemas.set(`${copySchemaPrefix}${row.namespace}`, { schema: row.schema, visible: row.visible })
       const source = row.language === 'plpgsql' ? instrumentBody(row.source, renamed) : null
       await services.createInstrumentedCopy(row.oid, source)
     }
@@ -153,7 +149,7 @@ async function callsOtherSchema(
   if (!copy) return false
   if (current) return copyName(current) !== copy
   // If the procedure was dropped, the server reports that.
-  const original = copy.replace(/^[^.]*/, (schema) => originalSchemas.get(schema) ?? schema)
+  const original = copy.replace(/^[^.]*/, (schema) => originalSchemas.get(schema)?.schema ?? schema)
   const found = await follow(core, [original])
   return found instanceof AllwriteError || found.get(original)?.length !== 0
 }
@@ -182,20 +178,20 @@ const copyInMessage = new RegExp(`"?(${copySchemaPrefix}\\d+)"?\\.`, 'g')
 /** Matches a CONTEXT field up to the line of the agent's commit trigger. */
 const atCommit = /^W[^]*?PL\/pgSQL function (?:"?allwrite"?\.)?"?allwrite_at_commit"?\(\)[^\n]*(?:\n|$)/
 
-/**
- * Rewrites a server error or notice to hide the instrumented copies. `schemas` maps their schemas to the prefixes to
- * show.
- */
-export function hideInstrumentedCopies(frame: Buffer, schemas: ReadonlyMap<string, string>): Buffer {
+/** Rewrites a server error or notice to hide the instrumented copies. */
+export function hideInstrumentedCopies(frame: Buffer, schemas: OriginalSchemas): Buffer {
   if (schemas.size === 0 || !frame.includes('allwrite')) return frame
+  const shownPrefix = (whole: string, copySchema: string): string => {
+    const original = schemas.get(copySchema)
+    if (original === undefined) return whole
+    return original.visible ? '' : `${original.schema}.`
+  }
   const body = frame
     .toString('latin1', 5)
     .split('\0')
     .flatMap((field) => {
       if (!/^[MDHWq]/.test(field)) return [field]
-      const shown = field
-        .replace(atCommit, 'W')
-        .replace(copyInMessage, (whole, schema: string) => schemas.get(schema) ?? whole)
+      const shown = field.replace(atCommit, 'W').replace(copyInMessage, shownPrefix)
       return shown === 'W' ? [] : [shown.replace(/\n$/, '')]
     })
     .join('\0')
