@@ -123,6 +123,21 @@ const statements: readonly (string | pg.QueryConfig)[] = [
      execute 'select generate_series(1, 3)'; commit; get diagnostics n = row_count; raise notice '% %', n, found;
      commit; set local work_mem = '7MB'; get diagnostics n = row_count; raise notice '%', n;
    end $$`,
+  `do $$ begin commit; perform case when true then lock at time zone 'UTC' end from (select now() as lock) t; end $$`,
+  ...["transaction_isolation = 'serializable'", 'local transaction isolation level repeatable read'].map(
+    (mode) => `do $$ begin commit; set ${mode}; raise notice '%', current_setting('transaction_isolation'); end $$`,
+  ),
+  'do $$ begin commit; set local transaction_read_only = on; perform from parent; commit; end $$',
+  ...['', 'commit;'].flatMap((first) => [
+    `do $$ begin ${first} set local default_transaction_read_only = on; commit; delete from old; end $$`,
+    'show default_transaction_read_only',
+    `do $$ declare saved text; begin ${first} saved := current_setting('default_transaction_read_only');
+       set default_transaction_read_only = on; commit; raise notice '% %', saved, current_setting('transaction_read_only');
+       perform set_config('default_transaction_read_only', saved, false); commit; delete from old;
+     end $$`,
+    'show default_transaction_read_only',
+  ]),
+  'do $$ begin grant execute on procedure "Inner".step to public; commit; call "Inner".step(200); end $$',
   'do $$ begin commit and chain; perform 1/0; end $$',
   'do $$ begin\n  commit;\n  bogus;\nend $$',
   'do $$ begin commit; select * from nowhere; end $$',
@@ -478,13 +493,63 @@ test('a procedure that would commit uncaptured, or with a stale name or snapshot
       'commit; set transaction isolation level repeatable read; lock table t; insert into t values (6);',
     ])
       await rejects(`do $$ begin ${body} end $$`)
-    for (const path of ['tb', 'public']) {
-      await client.query(`set search_path = ${path}`)
-      await rejects(add)
-    }
+    await client.query('set search_path = tb')
+    await rejects(add)
+    await client.query('set search_path = public')
+    await assert.rejects(client.query(add), { code: '42883' })
+    await client.query('set search_path = ta, tb')
+    await client.query("do 'begin if false then call add(7); end if; end'")
+    await client.query("create procedure tb.add(n text) language sql as 'select'")
+    for (const sql of ["call add('8')", "do $$ begin call add('8'); end $$"]) await rejects(sql)
+    await rejects('do $$ begin set transaction read only; commit; end $$')
     await client.query('set search_path = ta')
     await client.query(add)
   })
   await assertAllEqual(bench.cluster())
   assert.equal(await bench.everywhere('select array(table ta.t union all table tb.t)::text'), '{1,1}')
+})
+
+test('after DDL on a procedure that commits, calls and the catalog show none of its past', { skip }, async () => {
+  const create = (name: string, type: string, note: string, options = ''): string =>
+    `create procedure ${name}(n ${type}) language plpgsql ${options} as
+     $$ begin insert into public.called values (n, '${note}'); commit; end $$`
+  const prepared = (name: string, n: number): pg.QueryConfig => ({ name, text: `call ${name}($1)`, values: [n] })
+  const steps = [
+    'create schema here; create schema there; create table called (n int, note text)',
+    'create role caller; grant usage on schema here, there to caller; grant all on called to caller',
+    create('here.p', 'int', 'first'),
+    prepared('here.p', 1),
+    'alter procedure here.p rename to q',
+    prepared('here.p', 2),
+    create('here.p', 'bigint', 'second'),
+    'call here.p(3)',
+    prepared('here.p', 4),
+    'alter procedure here.p set schema there',
+    create('here.p', 'bigint', 'third'),
+    ...['call here.p(5)', 'call there.p(6)', 'call here.q(7)'],
+    ...['set role caller', prepared('there.p', 8), 'reset role', 'revoke usage on schema there from caller'],
+    ...['set role caller', prepared('there.p', 9), 'reset role'],
+    'alter procedure here.p owner to caller; revoke all on procedure here.p from public',
+    create('here.p', 'text', 'definer', 'security definer').replace('(n, ', '(length(n), ').replace('commit;', ''),
+    'alter procedure here.p(text) owner to caller',
+    ...['set role caller', 'call here.p(10)', "call here.p('a'::text)", 'reset role'],
+    ...['reassign owned by caller to postgres', 'drop owned by caller', 'drop role caller'],
+    'select proname from pg_proc where proowner not in (select oid from pg_roles)',
+    'alter procedure here.p(bigint) set schema public; alter procedure here.q set schema public',
+    'drop procedure here.p; drop schema here',
+    'call p(11)',
+    'select * from called order by n, note',
+  ]
+  await using plain = await startPlainServer()
+  const play = (url: string): Promise<unknown[]> =>
+    withClient(url, async (client) => {
+      const results: unknown[] = []
+      for (const step of steps) {
+        const result = await client.query(step).catch((thrown) => ({ rows: thrown.code }))
+        results.push([step, result.rows])
+      }
+      return results
+    })
+  assert.deepEqual(await play(bench.cluster().urlOf(1)), await play(plain.url))
+  await assertAllEqual(bench.cluster())
 })

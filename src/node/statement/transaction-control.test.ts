@@ -6,7 +6,7 @@ import { nameCalled, readTransactionControl, renameCall, instrumentBody } from '
 before(loadParser)
 
 const same = (): undefined => undefined
-const reopen = 'CALL allwrite.apply_read_only_default(); CALL allwrite.open_transaction();'
+const reopen = 'CALL allwrite.apply_read_only_default(false); CALL allwrite.open_transaction();'
 
 test('COMMIT and ROLLBACK are recognized only as statements', () => {
   const ends = (code: string): boolean => readTransactionControl(code).ends

@@ -7,7 +7,7 @@
  * @module
  */
 import { quoteString } from '../../core/quote.ts'
-import { replaceBytes } from '../parser/parser.ts'
+import { parse, replaceBytes } from '../parser/parser.ts'
 import type { Token } from '../parser/parser.ts'
 import { beginsStatement, codeTokens } from './parse/procedural-code.ts'
 import { constant, list, tree } from '../parser/tree.ts'
@@ -24,7 +24,6 @@ export interface TransactionControl {
 const openTransaction = 'CALL allwrite.open_transaction();'
 /** A new transaction starts with the session's default, READ ONLY, until it is opened. */
 const readWrite = 'SET TRANSACTION READ WRITE;'
-const applyDefault = 'CALL allwrite.apply_read_only_default(); '
 
 const word = (found: readonly Token[], at: number): string | undefined => found[at]?.text.toLowerCase()
 
@@ -129,10 +128,19 @@ class Edits {
   }
 }
 
+const accessMode = /^(?:write|transaction_read_only)$/i
+
+function setsTransactionMode(found: readonly Token[], at: number): boolean {
+  const name = /^(?:local|session)$/.test(word(found, at + 1) ?? '') ? at + 2 : at + 1
+  return (
+    word(found, at) === 'set' && /^transaction(?:_isolation|_read_only|_deferrable)?$/.test(word(found, name) ?? '')
+  )
+}
+
 /** Skips the SET TRANSACTION statements that follow a COMMIT, because they must precede any query. */
 function afterSettings(found: readonly Token[], from: number): number {
   let at = from
-  while (word(found, at) === 'set' && word(found, at + 1) === 'transaction') at = statementEnd(found, at)
+  while (setsTransactionMode(found, at)) at = statementEnd(found, at)
   return at
 }
 
@@ -186,14 +194,12 @@ export interface CalledCopy {
 const checkCall = (called: string, { versions }: CalledCopy): string =>
   `CALL allwrite.check_call(${quoteString(JSON.stringify([called]))}, '${versions}'); `
 
-/** `lock` may also be a variable, or a column after THEN in an SQL statement. Such a token precedes no name. */
-const isLock = (found: readonly Token[], at: number): boolean =>
-  word(found, at) === 'lock' &&
-  beginsStatement(found, at) &&
-  !isDeclaration(found, at) &&
-  /^[\w"\P{ASCII}]/u.test(word(found, at + 1) ?? '') &&
-  !/^(?:end|is|not)$/.test(word(found, at + 1) ?? '') &&
-  !continuesCase.test(word(found, at + 1) ?? '')
+/** `lock` may also be a variable, or a column after THEN in an SQL statement. */
+function isLock(found: readonly Token[], at: number): boolean {
+  if (word(found, at) !== 'lock' || !beginsStatement(found, at) || isDeclaration(found, at)) return false
+  const words = found.slice(at, statementEnd(found, at)).map(({ text }) => text)
+  return parse(words.join(' ')).kind === 'statements'
+}
 
 /** COMMIT keeps ROW_COUNT, but the SET after it does not. Only a statement that processes as many rows can restore it. */
 const saveRowCount =
@@ -246,9 +252,10 @@ export function instrumentBody(code: string, renamed: (called: string) => Called
     const [save, restore] = readsRowCount && settled === end ? [saveRowCount, restoreRowCount] : ['', '']
     // A chained transaction inherits its access mode.
     const isChained = word(found, at + 2) === 'chain'
-    const hasMode = isChained || found.slice(end, settled).some(({ text }) => text.toLowerCase() === 'write')
+    const hasMode = isChained || found.slice(end, settled).some(({ text }) => accessMode.test(text))
+    const applyDefault = `CALL allwrite.apply_read_only_default(${hasMode});`
     edits.replace(endBefore(end), endBefore(end), isChained ? save : `${save} ${readWrite}`)
-    edits.replace(endBefore(settled), endBefore(settled), ` ${hasMode ? '' : applyDefault}${openTransaction}${restore}`)
+    edits.replace(endBefore(settled), endBefore(settled), ` ${applyDefault} ${openTransaction}${restore}`)
   }
   const last = found.at(-1)
   if (last) edits.replace(last.end, last.end, last.text === ';' ? ' END' : '; END')

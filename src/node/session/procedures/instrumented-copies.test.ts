@@ -4,8 +4,8 @@ import { errorResponse, parseErrorFields, type ErrorFields } from '../../../wire
 import { hideInstrumentedCopies } from './instrumented-copies.ts'
 
 const schemas = new Map([
-  ['pg_allwrite_2200', { schema: 'public', visible: true }],
-  ['pg_allwrite_77', { schema: '"Own"', visible: false }],
+  ['pg_allwrite_2200', ''],
+  ['pg_allwrite_77', '"Own".'],
 ])
 const shown = (fields: Partial<ErrorFields>): ErrorFields =>
   parseErrorFields(

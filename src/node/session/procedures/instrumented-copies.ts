@@ -33,9 +33,14 @@ interface Called {
   /** The name as it was written. */
   readonly called: string
   readonly oid: string
+  /** Its `xmin`. */
   readonly version: string
-  readonly language: string
-  readonly source: string
+  /** Changes if its copy could no longer stand in for it in this session. */
+  readonly digest: string
+  /** True if a later schema of the search_path has a procedure of this name with other arguments. */
+  readonly isAmbiguous: boolean
+  /** Null unless it is PL/pgSQL that runs with the caller's rights. No other code can end transactions. */
+  readonly source: string | null
   /** Quoted where needed. */
   readonly schema: string
   readonly namespace: string
@@ -64,8 +69,7 @@ async function follow(
   return found
 }
 
-const controlOf = ({ language, source }: Called): TransactionControl =>
-  language === 'plpgsql' ? readTransactionControl(source) : { ends: false, calls: [] }
+const controlOf = ({ source }: Called): TransactionControl => readTransactionControl(source ?? '')
 
 const lastPart = /(?:"(?:[^"]|"")*"|[^."]*)$/
 
@@ -73,23 +77,19 @@ const copyName = ({ called, namespace }: Called): string =>
   `${copySchemaPrefix}${namespace}.${lastPart.exec(called)?.[0] ?? ''}`
 
 function copyOf(overloads: readonly Called[]): CalledCopy | undefined {
-  const sorted = overloads.toSorted((a, b) => Number(a.oid) - Number(b.oid))
-  return (
-    sorted[0] && {
-      name: copyName(sorted[0]),
-      versions: sorted.map(({ oid, version }) => `${oid}:${version}`).join(' '),
-    }
-  )
+  const digests = overloads.map(({ digest }) => digest).toSorted()
+  return overloads[0] && { name: copyName(overloads[0]), versions: digests.join(' ') }
 }
-
-/** Maps the schema of each instrumented copy to that of its original. */
-export type OriginalSchemas = Map<string, Pick<Called, 'schema' | 'visible'>>
 
 /** One session's state for procedures. */
 export interface ProcedureSession {
   readonly core: Core
   readonly services: ProcedureServices
-  readonly originalSchemas: OriginalSchemas
+  /**
+   * Maps the schema of each instrumented copy to the prefix shown to the client: either nothing, or the original
+   * schema's name and a dot.
+   */
+  readonly shownSchemas: Map<string, string>
 }
 
 /**
@@ -100,11 +100,10 @@ export interface ProcedureSession {
  * @throws as Core.exchange, or the server's error for creating a copy
  */
 export async function instrumentStatement(
-  session: ProcedureSession,
+  { core, services, shownSchemas }: ProcedureSession,
   statement: WriteStatement,
   isPrepared = false,
 ): Promise<string | undefined | AllwriteError> {
-  const { core, services, originalSchemas } = session
   const { tag, text } = statement
   const code = tag === 'DO' ? codeIn(text) : undefined
   const own = code === undefined ? undefined : readTransactionControl(code)
@@ -120,14 +119,14 @@ export async function instrumentStatement(
     return isPrepared ? changedProcedureError() : undefined
   const renamed = (called: string): CalledCopy | undefined =>
     ending.has(called) ? copyOf(found.get(called) ?? []) : undefined
-  if (name !== undefined && (await callsOtherSchema(session, statement, found.get(name) ?? [])))
-    return otherSchemaError()
+  if ([...ending].some((called) => found.get(called)?.[0]?.isAmbiguous)) return ambiguousNameError()
+  const outdated = name === undefined ? undefined : await checkPreparedCall(core, statement, name, renamed(name))
+  if (outdated) return outdated
   for (const called of ending) {
     // Also copy overloads that end no transactions, because the server chooses by the arguments.
     for (const row of found.get(called) ?? []) {
-      originalSchemas.set(`${copySchemaPrefix}${row.namespace}`, { schema: row.schema, visible: row.visible })
-      const source = row.language === 'plpgsql' ? instrumentBody(row.source, renamed) : null
-      await services.createInstrumentedCopy(row.oid, source)
+      shownSchemas.set(`${copySchemaPrefix}${row.namespace}`, row.visible ? '' : `${row.schema}.`)
+      await services.createInstrumentedCopy(row.oid, row.source && instrumentBody(row.source, renamed))
     }
   }
   const refreshed = hasSnapshot ? await core.call('refresh_catalog_cache', []) : undefined
@@ -137,22 +136,29 @@ export async function instrumentStatement(
 }
 
 /**
- * Returns true if a prepared CALL names a copy that the search path no longer leads to.
- * @param current the procedures that its original name has now
+ * Returns an error if a prepared CALL names a copy that its original name no longer leads to.
+ * @param current the copy that the name leads to now
  */
-async function callsOtherSchema(
-  { core, originalSchemas }: ProcedureSession,
+async function checkPreparedCall(
+  core: Core,
   { instrumentedAs }: WriteStatement,
-  [current]: readonly Called[],
-): Promise<boolean> {
-  const copy = instrumentedAs && nameCalled(instrumentedAs)
-  if (!copy) return false
-  if (current) return copyName(current) !== copy
-  // If the procedure was dropped, the server reports that.
-  const original = copy.replace(/^[^.]*/, (schema) => originalSchemas.get(schema)?.schema ?? schema)
-  const found = await follow(core, [original])
-  return found instanceof AllwriteError || found.get(original)?.length !== 0
+  name: string,
+  current: CalledCopy | undefined,
+): Promise<AllwriteError | undefined> {
+  if (instrumentedAs === undefined) return undefined
+  if (current) return current.name === nameCalled(instrumentedAs) ? undefined : otherSchemaError()
+  const { error } = await core.call('reject_missing_procedure', [name])
+  return error && errorOf(error)
 }
+
+const ambiguousNameError = (): AllwriteError =>
+  new AllwriteError(
+    'unsupported',
+    'cannot call a procedure that ends transactions and has overloads in other schemas',
+    {
+      hint: 'Qualify its name with the schema.',
+    },
+  )
 
 const otherSchemaError = (): AllwriteError =>
   new AllwriteError(
@@ -178,20 +184,17 @@ const copyInMessage = new RegExp(`"?(${copySchemaPrefix}\\d+)"?\\.`, 'g')
 /** Matches a CONTEXT field up to the line of the agent's commit trigger. */
 const atCommit = /^W[^]*?PL\/pgSQL function (?:"?allwrite"?\.)?"?allwrite_at_commit"?\(\)[^\n]*(?:\n|$)/
 
-/** Rewrites a server error or notice to hide the instrumented copies. */
-export function hideInstrumentedCopies(frame: Buffer, schemas: OriginalSchemas): Buffer {
+/** Rewrites a server error or notice to hide the instrumented copies. `schemas` has the prefixes to show. */
+export function hideInstrumentedCopies(frame: Buffer, schemas: ReadonlyMap<string, string>): Buffer {
   if (schemas.size === 0 || !frame.includes('allwrite')) return frame
-  const shownPrefix = (whole: string, copySchema: string): string => {
-    const original = schemas.get(copySchema)
-    if (original === undefined) return whole
-    return original.visible ? '' : `${original.schema}.`
-  }
   const body = frame
     .toString('latin1', 5)
     .split('\0')
     .flatMap((field) => {
       if (!/^[MDHWq]/.test(field)) return [field]
-      const shown = field.replace(atCommit, 'W').replace(copyInMessage, shownPrefix)
+      const shown = field
+        .replace(atCommit, 'W')
+        .replace(copyInMessage, (whole, schema: string) => schemas.get(schema) ?? whole)
       return shown === 'W' ? [] : [shown.replace(/\n$/, '')]
     })
     .join('\0')

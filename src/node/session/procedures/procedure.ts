@@ -33,7 +33,7 @@ import { procedureNoticeState } from '../../catalog/sql/builtins.ts'
 import type { Registration } from './services.ts'
 import { done, type RequestResult } from '../transaction/retry.ts'
 import { TransactionAborted, type Committer, type RunningProcedure } from '../transaction/state.ts'
-import { hideInstrumentedCopies, type OriginalSchemas, type ProcedureSession } from './instrumented-copies.ts'
+import { hideInstrumentedCopies, type ProcedureSession } from './instrumented-copies.ts'
 import { firstResult } from '../../util/hooks.ts'
 
 /**
@@ -127,7 +127,7 @@ const earlyAfter = ({ committing, applied }: Commit, outcome: Outcome): Position
 
 class Procedure implements Committer, RunningProcedure {
   readonly #core: Core
-  readonly #originalSchemas: OriginalSchemas
+  readonly #shownSchemas: ReadonlyMap<string, string>
   readonly #registration: Registration
   readonly #tag: string
   readonly #framing: Framing
@@ -152,9 +152,9 @@ class Procedure implements Committer, RunningProcedure {
   /** Identifies the WITH HOLD cursors of a transaction whose COMMIT has run them but has not succeeded. */
   #cursorsSince: string | undefined
 
-  constructor({ core, originalSchemas }: ProcedureSession, registration: Registration, tag: string, framing: Framing) {
+  constructor({ core, shownSchemas }: ProcedureSession, registration: Registration, tag: string, framing: Framing) {
     this.#core = core
-    this.#originalSchemas = originalSchemas
+    this.#shownSchemas = shownSchemas
     this.#registration = registration
     this.#tag = tag
     this.#framing = framing
@@ -226,7 +226,7 @@ class Procedure implements Committer, RunningProcedure {
 
   #notice({ sqlState, message }: ErrorFields, frame: Buffer): Buffer | undefined {
     if (sqlState === procedureNoticeState && this.#handleAgentNotice(message)) return undefined
-    return hideInstrumentedCopies(frame, this.#originalSchemas)
+    return hideInstrumentedCopies(frame, this.#shownSchemas)
   }
 
   /**

@@ -63,17 +63,19 @@ BEGIN
   UPDATE allwrite.procedure p SET number = p.number + 1, xid = allwrite.raw_pg_current_xact_id(), since = start, previous = NULL
    WHERE p.pid = allwrite.raw_pg_backend_pid() AND p.xid IS DISTINCT FROM allwrite.raw_pg_current_xact_id() RETURNING * INTO opened;
   IF opened.pid IS NULL THEN RETURN; END IF;
-  IF current_setting('default_transaction_read_only') = 'off' THEN RESET default_transaction_read_only; END IF;
   PERFORM allwrite.tell_agent(concat_ws(' ', opened.token, 'begun', opened.number));
 END $$;
 
--- Precedes open_transaction() unless the code chooses the access mode. If the code has turned the default on, the new
--- transaction is read-only. The read-only guard has the same value, but its source is `client`.
-CREATE OR REPLACE PROCEDURE allwrite.apply_read_only_default()
+-- Runs after each COMMIT and ROLLBACK, before open_transaction(). If the code has turned the default on, the new
+-- transaction is read-only. The read-only guard has the same value, but its source is `client`. It is hidden from the code.
+-- has_mode: true if the code chooses the access mode of this transaction itself.
+CREATE OR REPLACE PROCEDURE allwrite.apply_read_only_default(has_mode boolean)
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  IF EXISTS (SELECT FROM pg_show_all_settings()
-              WHERE name = 'default_transaction_read_only' AND setting = 'on' AND source = 'session') THEN
+  IF current_setting('default_transaction_read_only') = 'off' THEN RETURN; END IF;
+  IF (SELECT source FROM pg_show_all_settings() WHERE name = 'default_transaction_read_only') <> 'session' THEN
+    SET LOCAL default_transaction_read_only = off;
+  ELSIF NOT has_mode THEN
     SET TRANSACTION READ ONLY;
   END IF;
 END $$;
@@ -86,6 +88,10 @@ DECLARE
   own allwrite.procedure := (SELECT p FROM allwrite.procedure p WHERE p.pid OPERATOR(pg_catalog.=) allwrite.raw_pg_backend_pid());
 BEGIN
   PERFORM allwrite.reject_catalog_write(allwrite.unseen_writes());
+  -- Restore the read-only guard for the next transaction.
+  IF pg_catalog.current_setting('default_transaction_read_only') OPERATOR(pg_catalog.=) 'off' THEN
+    RESET default_transaction_read_only;
+  END IF;
   PERFORM allwrite.pause_commit(pg_catalog.concat(own.token, own.number), own.since, own.pool, CASE caller WHEN '' THEN 'last' ELSE 'inner' END);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.commit_procedure_transaction(text) FROM PUBLIC;
@@ -105,6 +111,10 @@ BEGIN
   IF pg_catalog.split_part(context, E'\n', 2) OPERATOR(pg_catalog.!~) '^(PL/pgSQL function .* at COMMIT)?$' THEN
     RAISE EXCEPTION 'SET CONSTRAINTS ALL IMMEDIATE is not supported in a procedure that ends transactions' USING ERRCODE = '0A000',
       HINT = 'Specify the constraints by name.';
+  END IF;
+  IF pg_catalog.current_setting('transaction_read_only') OPERATOR(pg_catalog.=) 'on' THEN
+    RAISE EXCEPTION 'cannot commit a procedure''s transaction that became read-only after it began'
+      USING ERRCODE = '0A000', HINT = 'Put SET TRANSACTION READ ONLY immediately after a COMMIT.';
   END IF;
   IF NOT allwrite.fires_alone(NEW.previous, NEW.cmin) THEN
     SET CONSTRAINTS allwrite.at_commit DEFERRED;
@@ -140,8 +150,14 @@ BEGIN
   PERFORM set_config('allwrite.ended_procedure', '', true);
 END $$;
 
+-- Returns what CALL considers when it chooses between procedures of one name.
+CREATE OR REPLACE FUNCTION allwrite.call_signature(p pg_catalog.pg_proc) RETURNS text
+LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT ROW(p.proargtypes, p.proallargtypes, p.proargmodes, p.proargnames, p.pronargdefaults)::text
+$$;
+
 -- Returns, as JSON, the procedures that CALL would find for these names (a JSON array, as written). An unqualified name
--- resolves to the first schema in the path that has a match.
+-- resolves to the first schema in the path that has a match. instrumented-copies.ts describes the fields.
 CREATE OR REPLACE FUNCTION allwrite.procedures_in(names text, path name[]) RETURNS text
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -149,34 +165,54 @@ DECLARE
   supported CONSTANT boolean := current_setting('server_version_num')::integer >= 180000;
 BEGIN
   RETURN coalesce((
-    SELECT jsonb_agg(jsonb_build_object('called', c.called, 'oid', p.oid::text, 'language', l.lanname, 'source', p.prosrc, 'schema', format('%I', n.nspname),
-                                        'namespace', n.oid::text, 'visible', n.nspname = ANY (path),
-                                        'version', p.xmin::text))
-      FROM (SELECT called, parse_ident(called) AS parts FROM jsonb_array_elements_text(names::jsonb) called) c
-      JOIN pg_proc p ON p.proname = c.parts[cardinality(c.parts)] AND p.prokind = 'p'
-      JOIN pg_language l ON l.oid = p.prolang
-      JOIN pg_namespace n ON n.oid = p.pronamespace
-     WHERE supported AND n.nspname !~ '^@copySchemaPrefix@' AND has_schema_privilege(n.oid, 'USAGE')
-       AND n.nspname = CASE cardinality(c.parts) WHEN 2 THEN c.parts[1]
-             ELSE (SELECT h.nspname FROM unnest(path) WITH ORDINALITY u (schema, place) JOIN pg_namespace h ON h.nspname = u.schema
-                    WHERE EXISTS (SELECT FROM pg_proc q WHERE q.pronamespace = h.oid AND q.proname = c.parts[1] AND q.prokind = 'p')
-                    ORDER BY u.place LIMIT 1) END), '[]')::text;
+    WITH candidate AS (
+      SELECT c.called, p AS proc, n.nspname, array_position(path, n.nspname) AS place
+        FROM (SELECT DISTINCT called, parse_ident(called) AS parts FROM jsonb_array_elements_text(names::jsonb) called) c
+        JOIN pg_proc p ON p.proname = c.parts[cardinality(c.parts)]::name AND p.prokind = 'p'
+        JOIN pg_namespace n ON n.oid = p.pronamespace
+       WHERE supported AND n.nspname !~ '^@copySchemaPrefix@' AND has_schema_privilege(n.oid, 'USAGE')
+         AND n.nspname = ANY (CASE cardinality(c.parts) WHEN 2 THEN c.parts[1:1]::name[] ELSE path END)
+    ), first AS (
+      SELECT * FROM candidate c
+       WHERE NOT EXISTS (SELECT FROM candidate o WHERE o.called = c.called AND o.place < c.place)
+    )
+    SELECT jsonb_agg(jsonb_build_object(
+             'called', f.called, 'oid', p.oid::text, 'version', p.xmin::text,
+             'source', CASE WHEN l.lanname = 'plpgsql' AND NOT p.prosecdef THEN p.prosrc END,
+             'schema', format('%I', f.nspname), 'namespace', p.pronamespace::text, 'visible', f.place IS NOT NULL,
+             'isAmbiguous', rival.is_found,
+             'digest', md5(ROW(to_jsonb(p) - '{proowner,proacl}'::text[], rival.is_found,
+                               has_function_privilege(p.oid, 'EXECUTE'))::text)))
+      FROM first f JOIN pg_proc p ON p.oid = (f.proc).oid JOIN pg_language l ON l.oid = p.prolang,
+           LATERAL (SELECT EXISTS (SELECT allwrite.call_signature(o.proc) FROM candidate o WHERE o.called = f.called
+                                   EXCEPT SELECT allwrite.call_signature(o.proc) FROM first o WHERE o.called = f.called)
+                   ) rival (is_found)), '[]')::text;
 END $$;
 CREATE OR REPLACE FUNCTION allwrite.procedures_called(names text) RETURNS text
 LANGUAGE sql STABLE AS $$ SELECT allwrite.procedures_in($1, pg_catalog.current_schemas(false)) $$;
 
+-- Raises PostgreSQL's error for a name that leads to no procedure.
+CREATE OR REPLACE FUNCTION allwrite.reject_missing_procedure(called text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+  -- This fails if the user may not use the schema.
+  PERFORM pg_catalog.to_regproc(called);
+  RAISE EXCEPTION 'procedure % does not exist', called USING ERRCODE = '42883';
+END $$;
+
 -- Precedes each nested call of a copy, because the name was resolved when the outer command began.
--- called: a JSON array with that name. versions: the OIDs and versions of the procedures that it had then.
+-- called: a JSON array with that name. versions: the sorted digests of the procedures that it had then.
 CREATE OR REPLACE PROCEDURE allwrite.check_call(called text, versions text)
 LANGUAGE plpgsql AS $$
 BEGIN
-  IF (SELECT pg_catalog.string_agg(pg_catalog.concat(p.oid, ':', p.version), ' ' ORDER BY p.oid)
+  IF (SELECT pg_catalog.string_agg(p.digest, ' ' ORDER BY p.digest COLLATE pg_catalog."C")
         FROM pg_catalog.jsonb_to_recordset(allwrite.procedures_called(called)::pg_catalog.jsonb)
-             AS p (oid pg_catalog.oid, version pg_catalog.text)) OPERATOR(pg_catalog.=) versions THEN
+             AS p (digest pg_catalog.text)) OPERATOR(pg_catalog.=) versions THEN
     RETURN;
   END IF;
   RAISE EXCEPTION 'cannot call a procedure that ends transactions, because it or the search path has changed'
-    USING ERRCODE = '0A000', HINT = 'Qualify its name with the schema, or call it in a separate command.';
+    USING ERRCODE = '0A000',
+      HINT = 'Call it in a separate command. If the path has changed, you can also qualify its name.';
 END $$;
 
 -- Precedes each LOCK TABLE. open_transaction() has taken the snapshot, so the lock would not make it current.
@@ -193,7 +229,8 @@ END $$;
 CREATE OR REPLACE FUNCTION allwrite.refresh_catalog_cache() RETURNS void
 LANGUAGE plpgsql AS $$ BEGIN EXECUTE 'SELECT FROM pg_catalog.pg_proc LIMIT 0'; END $$;
 
--- Code in another language cannot be instrumented. Returns a PL/pgSQL wrapper that opens the transaction and calls it.
+-- Code in another language, or with its owner's rights, is not instrumented. Returns a PL/pgSQL wrapper that opens the
+-- transaction and calls it.
 CREATE OR REPLACE FUNCTION allwrite.wrap_procedure(original pg_catalog.pg_proc) RETURNS pg_catalog.pg_proc
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -212,8 +249,16 @@ BEGIN
   RETURN wrapper;
 END $$;
 
--- Creates the instrumented copy of a procedure, or replaces it if the procedure has changed. An automatic dependency
--- drops it with the original.
+CREATE OR REPLACE FUNCTION allwrite.drop_twins(twins oid[]) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  DELETE FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = ANY (twins);
+  DELETE FROM pg_proc WHERE oid = ANY (twins);
+$$;
+
+-- Creates the instrumented copy of a procedure, or replaces it if the procedure has changed. source: NULL for a wrapper.
+--
+-- DDL does not update a copy, and other nodes may have none. So nothing about a copy may obstruct DDL or depend on its
+-- effects: automatic dependencies drop it with the original or the schema, and it belongs to the agent's role.
 CREATE OR REPLACE FUNCTION allwrite.make_twin(original oid, source text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET allow_system_table_mods = on SET session_replication_role = replica AS $$
 DECLARE
@@ -223,30 +268,38 @@ BEGIN
   IF wanted.oid IS NULL THEN RETURN; END IF;
   home := '@copySchemaPrefix@' || wanted.pronamespace::oid;
   -- Two sessions may request the same copy concurrently.
-  PERFORM allwrite.raw_pg_advisory_xact_lock('pg_proc'::regclass::integer, original::integer);
+  PERFORM allwrite.raw_pg_advisory_xact_lock('pg_proc'::regclass::integer, 0);
   of_home := wanted.pronamespace;
   IF to_regnamespace(home) IS NULL THEN
-    PERFORM allwrite.raw_pg_advisory_xact_lock('pg_namespace'::regclass::integer, 0);
-    IF to_regnamespace(home) IS NULL THEN
-      EXECUTE format('CREATE SCHEMA %I', home);
-      EXECUTE format('GRANT USAGE ON SCHEMA %I TO PUBLIC', home);
-      INSERT INTO pg_depend VALUES ('pg_namespace'::regclass, home::regnamespace, 0, 'pg_namespace'::regclass, of_home, 0, 'a');
-    END IF;
+    EXECUTE format('CREATE SCHEMA %I', home);
+    EXECUTE format('GRANT USAGE ON SCHEMA %I TO PUBLIC', home);
+    INSERT INTO pg_depend VALUES ('pg_namespace'::regclass, home::regnamespace, 0, 'pg_namespace'::regclass, of_home, 0, 'a');
   END IF;
+  -- If a procedure was renamed or moved, its copy must no longer answer to the previous name.
+  PERFORM allwrite.drop_twins(ARRAY(
+    SELECT t.oid FROM pg_proc t
+      JOIN pg_depend d ON d.classid = 'pg_proc'::regclass AND d.objid = t.oid AND d.refclassid = 'pg_proc'::regclass
+      JOIN pg_proc o ON o.oid = d.refobjid
+     WHERE t.proname = wanted.proname AND t.pronamespace = home::regnamespace
+       AND (o.proname, o.pronamespace) <> (wanted.proname, of_home::oid)));
   SELECT p.* INTO present FROM pg_depend d JOIN pg_proc p ON p.oid = d.objid JOIN pg_namespace n ON n.oid = p.pronamespace
    WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = original AND d.classid = 'pg_proc'::regclass AND n.nspname ~ '^@copySchemaPrefix@';
   wanted.oid := coalesce(present.oid, pg_nextoid('pg_proc', 'oid', 'pg_proc_oid_index'));
   wanted.prosrc := source;
-  IF source IS NULL OR wanted.prolang <> (SELECT oid FROM pg_language WHERE lanname = 'plpgsql') THEN
+  IF source IS NULL OR wanted.prosecdef OR wanted.prolang <> (SELECT oid FROM pg_language WHERE lanname = 'plpgsql') THEN
     wanted := allwrite.wrap_procedure(wanted);
   END IF;
   wanted.pronamespace := home::regnamespace;
+  wanted.proacl := coalesce(wanted.proacl, acldefault('f', wanted.proowner));
+  wanted.proowner := current_user::regrole;
   IF present::text = wanted::text THEN RETURN; END IF;
-  DELETE FROM pg_proc WHERE oid = present.oid;
+  PERFORM allwrite.drop_twins(ARRAY[present.oid]);
   INSERT INTO pg_proc SELECT wanted.*;
-  IF present.oid IS NULL THEN
-    INSERT INTO pg_depend VALUES ('pg_proc'::regclass, wanted.oid, 0, 'pg_proc'::regclass, original, 0, 'a'),
-      ('pg_proc'::regclass, wanted.oid, 0, 'pg_namespace'::regclass, wanted.pronamespace, 0, 'n');
-  END IF;
+  INSERT INTO pg_depend VALUES ('pg_proc'::regclass, wanted.oid, 0, 'pg_proc'::regclass, original, 0, 'a'),
+    ('pg_proc'::regclass, wanted.oid, 0, 'pg_namespace'::regclass, wanted.pronamespace, 0, 'a');
 END $$;
-REVOKE ALL ON FUNCTION allwrite.make_twin(oid, text) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.make_twin(oid, text), allwrite.drop_twins(oid[]) FROM PUBLIC;
+
+-- The copies that another release has made may break the rules above.
+SELECT allwrite.drop_twins(ARRAY(SELECT p.oid FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+                                  WHERE n.nspname ~ '^@copySchemaPrefix@'));

@@ -32,10 +32,10 @@ export class ProcedureRunner {
   readonly #session: ProcedureSession
   readonly #error: NonNullable<RoundTripOptions['error']> = (fields, frame) =>
     errorForClient(this.#session.core, 0, fields, frame)
-  readonly editError = (frame: Buffer): Buffer => hideInstrumentedCopies(frame, this.#session.originalSchemas)
+  readonly editError = (frame: Buffer): Buffer => hideInstrumentedCopies(frame, this.#session.shownSchemas)
 
   constructor(core: Core, services: ProcedureServices) {
-    this.#session = { core, services, originalSchemas: new Map() }
+    this.#session = { core, services, shownSchemas: new Map() }
   }
 
   /** See {@link instrumentStatement}. */
