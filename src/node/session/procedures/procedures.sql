@@ -67,7 +67,8 @@ BEGIN
 END $$;
 
 -- Runs after each COMMIT and ROLLBACK, before open_transaction(). If the code has turned the default on, the new
--- transaction is read-only. The read-only guard has the same value, but its source is `client`. It is hidden from the code.
+-- transaction is read-only. The read-only guard has the same value, but its source is `client`. The code must
+-- not see it.
 -- has_mode: true if the code chooses the access mode of this transaction itself.
 CREATE OR REPLACE PROCEDURE allwrite.apply_read_only_default(has_mode boolean)
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -167,7 +168,8 @@ BEGIN
   RETURN coalesce((
     WITH candidate AS (
       SELECT c.called, p AS proc, n.nspname, array_position(path, n.nspname) AS place
-        FROM (SELECT DISTINCT called, parse_ident(called) AS parts FROM jsonb_array_elements_text(names::jsonb) called) c
+        FROM (SELECT DISTINCT called, parse_ident(called) AS parts
+                FROM jsonb_array_elements_text(names::jsonb) called) c
         JOIN pg_proc p ON p.proname = c.parts[cardinality(c.parts)]::name AND p.prokind = 'p'
         JOIN pg_namespace n ON n.oid = p.pronamespace
        WHERE supported AND n.nspname !~ '^@copySchemaPrefix@' AND has_schema_privilege(n.oid, 'USAGE')
@@ -255,7 +257,8 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
   DELETE FROM pg_proc WHERE oid = ANY (twins);
 $$;
 
--- Creates the instrumented copy of a procedure, or replaces it if the procedure has changed. source: NULL for a wrapper.
+-- Creates the instrumented copy of a procedure, or replaces it if the procedure has changed.
+-- source: NULL for a wrapper.
 --
 -- DDL does not update a copy, and other nodes may have none. So nothing about a copy may obstruct DDL or depend on its
 -- effects: automatic dependencies drop it with the original or the schema, and it belongs to the agent's role.
@@ -273,7 +276,8 @@ BEGIN
   IF to_regnamespace(home) IS NULL THEN
     EXECUTE format('CREATE SCHEMA %I', home);
     EXECUTE format('GRANT USAGE ON SCHEMA %I TO PUBLIC', home);
-    INSERT INTO pg_depend VALUES ('pg_namespace'::regclass, home::regnamespace, 0, 'pg_namespace'::regclass, of_home, 0, 'a');
+    INSERT INTO pg_depend
+    VALUES ('pg_namespace'::regclass, home::regnamespace, 0, 'pg_namespace'::regclass, of_home, 0, 'a');
   END IF;
   -- If a procedure was renamed or moved, its copy must no longer answer to the previous name.
   PERFORM allwrite.drop_twins(ARRAY(
@@ -286,7 +290,8 @@ BEGIN
    WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = original AND d.classid = 'pg_proc'::regclass AND n.nspname ~ '^@copySchemaPrefix@';
   wanted.oid := coalesce(present.oid, pg_nextoid('pg_proc', 'oid', 'pg_proc_oid_index'));
   wanted.prosrc := source;
-  IF source IS NULL OR wanted.prosecdef OR wanted.prolang <> (SELECT oid FROM pg_language WHERE lanname = 'plpgsql') THEN
+  IF source IS NULL OR wanted.prosecdef
+     OR wanted.prolang <> (SELECT oid FROM pg_language WHERE lanname = 'plpgsql') THEN
     wanted := allwrite.wrap_procedure(wanted);
   END IF;
   wanted.pronamespace := home::regnamespace;

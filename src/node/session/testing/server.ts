@@ -110,7 +110,7 @@ CREATE FUNCTION allwrite.capture_locking(secret text, nonce text, since pg_lsn) 
   RETURN pg_current_xact_id_if_assigned()::text || ' ' || CASE WHEN current_setting('transaction_isolation') = 'read committed' THEN ' rc' ELSE '' END; END $$;
 CREATE FUNCTION allwrite.deferrable_triggers() RETURNS text LANGUAGE sql AS 'SELECT NULL';
 CREATE FUNCTION allwrite.end_quiet() RETURNS void LANGUAGE sql AS '';
-CREATE FUNCTION allwrite.unseen_writes() RETURNS text LANGUAGE plpgsql AS $$ BEGIN RETURN current_setting('test.unseen', true); END $$;
+CREATE FUNCTION allwrite.find_unseen_writes(bool) RETURNS text LANGUAGE plpgsql AS $$ BEGIN RETURN current_setting('test.unseen', true); END $$;
 ${sqlFile('catalog/sql/session/custom-settings.sql')}
 ${sqlFile('catalog/sql/session/session-state.sql')}
 CREATE FUNCTION allwrite.own_write(xid) RETURNS bool LANGUAGE sql AS $$ SELECT coalesce($1::text = (pg_current_xact_id_if_assigned()::text::bigint % (2^32)::bigint)::text, false) $$;

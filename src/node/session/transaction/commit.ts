@@ -411,7 +411,7 @@ export class Commit implements Committer {
     const isLast = !this.#hasWritingTriggers
     const constraints = this.#mayDefer && isLast ? core.runHidden('SET CONSTRAINTS ALL IMMEDIATE') : undefined
     const undecodedWrites = core.work.mayHaveUndecodedWrites
-      ? core.call('unseen_writes', isLast ? [] : ['false'])
+      ? core.call('find_unseen_writes', [String(isLast)])
       : undefined
     const { ddl, sessionState } = core.work
     const state = ddl && !sessionState ? core.call('session_state', []) : undefined

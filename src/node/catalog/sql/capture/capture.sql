@@ -153,7 +153,7 @@ $$;
 -- This runs for every transaction that fires a trigger. Reading the server's locks takes 0.3 ms, so they are read once,
 -- and they determine all tables and sequences to examine.
 -- is_last: false if deferred triggers are yet to write.
-CREATE OR REPLACE FUNCTION allwrite.unseen_writes(is_last boolean) RETURNS text
+CREATE OR REPLACE FUNCTION allwrite.find_unseen_writes(is_last boolean) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   own_xid xid8 := allwrite.raw_pg_current_xact_id_if_assigned();
@@ -209,4 +209,4 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION allwrite.unseen_writes() RETURNS text
-LANGUAGE plpgsql AS $$ BEGIN RETURN allwrite.unseen_writes(true); END $$;
+LANGUAGE plpgsql AS $$ BEGIN RETURN allwrite.find_unseen_writes(true); END $$;
