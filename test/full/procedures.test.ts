@@ -124,7 +124,11 @@ const statements: readonly (string | pg.QueryConfig)[] = [
      commit; set local work_mem = '7MB'; get diagnostics n = row_count; raise notice '%', n;
    end $$`,
   `do $$ begin commit; perform case when true then lock at time zone 'UTC' end from (select now() as lock) t; end $$`,
-  ...["transaction_isolation = 'serializable'", 'local transaction isolation level repeatable read'].map(
+  ...[
+    "transaction_isolation = 'serializable'",
+    'local transaction isolation level repeatable read',
+    "lock_timeout = '9s'; set transaction isolation level serializable",
+  ].map(
     (mode) => `do $$ begin commit; set ${mode}; raise notice '%', current_setting('transaction_isolation'); end $$`,
   ),
   'do $$ begin commit; set local transaction_read_only = on; perform from parent; commit; end $$',
@@ -369,12 +373,12 @@ test(
     assert.equal(refused.code, '0A000')
     await client.query('create procedure commits() language plpgsql as $$ begin commit; end $$')
     await client.query('call commits()')
-    const [twins] = (
+    const [copies] = (
       await client.query<{ schema: string }>(`select 'pg_allwrite_' || 'public'::regnamespace::oid as schema`)
     ).rows
-    assert.equal(await outcomeOf(client.query(`drop procedure ${twins?.schema}.commits()`)), '0A000')
+    assert.equal(await outcomeOf(client.query(`drop procedure ${copies?.schema}.commits()`)), '0A000')
     assert.equal(
-      await outcomeOf(client.query(`do $$ begin execute 'drop schema ${twins?.schema} cascade'; end $$`)),
+      await outcomeOf(client.query(`do $$ begin execute 'drop schema ${copies?.schema} cascade'; end $$`)),
       '0A000',
     )
     await client.query('drop procedure commits()')
@@ -551,5 +555,71 @@ test('after DDL on a procedure that commits, calls and the catalog show none of 
       return results
     })
   assert.deepEqual(await play(bench.cluster().urlOf(1)), await play(plain.url))
+  await assertAllEqual(bench.cluster())
+})
+
+test(
+  'a call during an uncommitted DROP PROCEDURE neither keeps that code alive nor blocks others',
+  { skip },
+  async () => {
+    const define = (type: string, note: string): string =>
+      `create or replace procedure deployed(n ${type}, inout note text = '') language plpgsql as
+     $$ begin commit; note := '${note}'; end $$`
+    const url = bench.cluster().urlOf(1)
+    await withClient(url, (migrator) =>
+      withClient(url, async (client) => {
+        const call = async (): Promise<string> => (await client.query('call deployed(1)')).rows[0].note
+        for (const type of ['bigint', 'int']) {
+          await migrator.query(`drop procedure if exists deployed; ${define('int', 'old')}`)
+          await migrator.query(`begin; drop procedure deployed; ${define(type, 'new')}`)
+          assert.equal(await call(), 'old')
+          await migrator.query('commit')
+          assert.equal(await call(), 'new')
+        }
+        await migrator.query(define('int', 'newer'))
+        await migrator.query('begin; drop procedure deployed')
+        await assert.rejects(call(), { code: '55P03' })
+        await migrator.query('rollback')
+        assert.equal(await call(), 'newer')
+      }),
+    )
+  },
+)
+
+test('concurrent sessions with other paths and roles share a procedure that calls others', { skip }, async () => {
+  const step = (schema: string, end: string, note = schema): string =>
+    `create or replace procedure ${schema}.step() language plpgsql as
+     $$ begin insert into public.stepped values ('${note}'); ${end}; end $$;`
+  await bench.setUp(`create table stepped (note text); create schema ua; create schema ub; create schema uc;
+    ${step('ua', 'commit')} ${step('ub', 'commit')} ${step('uc', 'null')}
+    create procedure mid() language plpgsql as 'begin call step(); end';
+    create procedure job() language plpgsql as $$ begin
+      commit; perform pg_advisory_xact_lock_shared(4711); if current_user <> 'visitor' then call mid(); end if;
+    end $$;
+    revoke all on procedure mid from public; create role visitor; grant usage on schema ua to visitor`)
+  const url = bench.cluster().urlOf(1)
+  await withClient(url, async (holder) => {
+    await holder.query('select pg_advisory_lock(4711)')
+    const calls: Promise<unknown>[] = []
+    for (const setting of ['ua, public', 'ub, public', 'uc, public', 'ua, public; set role visitor']) {
+      calls.push(
+        withClient(url, (one) => one.query(`set search_path = ${setting}`).then(() => one.query('call job()'))),
+      )
+      const waiting = "select from pg_locks where locktype = 'advisory' and objid = 4711 and not granted"
+      await until('the call waits', async () => (await holder.query(waiting)).rowCount === calls.length)
+    }
+    await holder.query('select pg_advisory_unlock(4711)')
+    await Promise.all(calls)
+    const prepared = { name: 'block', text: 'do $$ begin call ua.step(); end $$' }
+    await holder.query(prepared)
+    await holder.query(step('ua', 'commit', 'replaced'))
+    await holder.query(prepared)
+    const { rows } = await holder.query("select string_agg(note, ' ' order by note) as notes from stepped")
+    assert.deepEqual(rows, [{ notes: 'replaced ua ua ub uc' }])
+    const count = "select from pg_namespace where nspname ~ '^pg_allwrite_[0-9]+_'"
+    assert.notEqual((await holder.query(count)).rowCount, 0)
+    await holder.query('drop schema ua, ub, uc cascade')
+    assert.equal((await holder.query(count)).rowCount, 0)
+  })
   await assertAllEqual(bench.cluster())
 })

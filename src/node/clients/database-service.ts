@@ -47,7 +47,7 @@ const serviceOf = ({ database, sessions }: EnteredDatabase): DatabaseService => 
     countRetry: () => nodeApi.countRetry(),
     countAbort: (conflict) => nodeApi.countAbort(conflict),
     areProceduresCurrent: (seen) => sessions.procedures.areCurrent(seen),
-    createInstrumentedCopy: (oid, source) => sessions.procedures.createInstrumentedCopy(oid, source),
+    renewCopy: (copy) => sessions.procedures.renewCopy(copy),
   }
 }
 

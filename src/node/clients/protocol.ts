@@ -147,7 +147,7 @@ export interface DatabaseService extends Pick<NodeApi, 'discardNonce' | 'countRe
   issueNonces(count: number): string[]
   watchNonce(nonce: string): string
   readonly areProceduresCurrent: ProcedureServices['areCurrent']
-  readonly createInstrumentedCopy: ProcedureServices['createInstrumentedCopy']
+  readonly renewCopy: ProcedureServices['renewCopy']
 }
 
 export interface DatabaseControl {

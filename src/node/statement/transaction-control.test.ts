@@ -43,7 +43,7 @@ exception when others then null;
 end;
 `
   assert.equal(
-    instrumentBody(code, (called) => (called === 's.next' ? { name: '"twin of s".next', versions: '1:2' } : undefined)),
+    instrumentBody(code, (called) => (called === 's.next' ? { name: '"twin of s".next', schema: 'twin' } : undefined)),
     `#variable_conflict use_column
 BEGIN CALL allwrite.open_transaction(); <<main>>
 declare i int;
@@ -51,7 +51,7 @@ begin
   for i in 1..3 loop
     insert into t values ('é', i);
     commit; SET TRANSACTION READ WRITE; -- done
-    set transaction isolation level repeatable read; ${reopen} CALL allwrite.check_call('["s.next"]', '1:2'); call "twin of s".next(i);
+    set transaction isolation level repeatable read; ${reopen} CALL allwrite.check_call('["s.next"]', 'twin'); call "twin of s".next(i);
   end loop;
 exception when others then null;
 end; END
@@ -70,8 +70,8 @@ test('nested DO blocks are instrumented too', () => {
   assert.deepEqual(readTransactionControl("begin do 'begin call p(); end'; end"), { ends: false, calls: ['p'] })
   const open = 'CALL allwrite.open_transaction();'
   assert.equal(
-    instrumentBody(code, (called) => ({ name: `twin.${called}`, versions: '1:2' })),
-    `BEGIN ${open} begin do 'BEGIN ${open} begin CALL allwrite.check_call(''["p"]'', ''1:2''); call twin.p($x$y$x$); end; END'; do language plpgsql ` +
+    instrumentBody(code, (called) => ({ name: `twin.${called}`, schema: 'twin' })),
+    `BEGIN ${open} begin do 'BEGIN ${open} begin CALL allwrite.check_call(''["p"]'', ''twin''); call twin.p($x$y$x$); end; END'; do language plpgsql ` +
       `' BEGIN ${open} begin commit; SET TRANSACTION READ WRITE; ${reopen} raise notice ''it''''s''; end; END '; end; END`,
   )
 })

@@ -132,16 +132,20 @@ const accessMode = /^(?:write|transaction_read_only)$/i
 
 function setsTransactionMode(found: readonly Token[], at: number): boolean {
   const name = /^(?:local|session)$/.test(word(found, at + 1) ?? '') ? at + 2 : at + 1
-  return (
-    word(found, at) === 'set' && /^transaction(?:_isolation|_read_only|_deferrable)?$/.test(word(found, name) ?? '')
-  )
+  return /^transaction(?:_isolation|_read_only|_deferrable)?$/.test(word(found, name) ?? '')
 }
 
-/** Skips the SET TRANSACTION statements that follow a COMMIT, because they must precede any query. */
+/** Skips the SET statements that follow a COMMIT, up to the last SET TRANSACTION, because that must precede any query. */
 function afterSettings(found: readonly Token[], from: number): number {
-  let at = from
-  while (setsTransactionMode(found, at)) at = statementEnd(found, at)
-  return at
+  let settled = from
+  // `set` may also be a variable.
+  for (
+    let at = from;
+    word(found, at) === 'set' && /^[\w"]/.test(word(found, at + 1) ?? '');
+    at = statementEnd(found, at)
+  )
+    if (setsTransactionMode(found, at)) settled = statementEnd(found, at)
+  return settled
 }
 
 /** Returns the index after the next semicolon. */
@@ -186,13 +190,13 @@ const endAtomic = 'EXCEPTION WHEN invalid_transaction_termination THEN RAISE; EN
 
 /** The instrumented copies that replace a called name. */
 export interface CalledCopy {
+  /** Qualified with the schema. */
   readonly name: string
-  /** Identifies the originals, in the format of `allwrite.check_call()`. */
-  readonly versions: string
+  readonly schema: string
 }
 
-const checkCall = (called: string, { versions }: CalledCopy): string =>
-  `CALL allwrite.check_call(${quoteString(JSON.stringify([called]))}, '${versions}'); `
+const checkCall = (called: string, { schema }: CalledCopy): string =>
+  `CALL allwrite.check_call(${quoteString(JSON.stringify([called]))}, '${schema}'); `
 
 /** `lock` may also be a variable, or a column after THEN in an SQL statement. */
 function isLock(found: readonly Token[], at: number): boolean {

@@ -70,7 +70,7 @@ const startReplication = ({ node }: ThreadContext, { start, database }: Opened):
 
 const proceduresOf = ({ database, service }: Opened): ProcedureServices => ({
   areCurrent: (procedures) => database.service.call('areProceduresCurrent', procedures),
-  createInstrumentedCopy: (oid, source) => database.service.call('createInstrumentedCopy', oid, source),
+  renewCopy: (copy) => database.service.call('renewCopy', copy),
   register: async (_pid, pool) => ({
     token: await service.call('registerProcedure', pool),
     end: () => service.call('endProcedure'),

@@ -1,5 +1,5 @@
 /**
- * Creates an instrumented copy (*twin*) of each procedure that a CALL or DO block runs and that ends transactions. The
+ * Creates an instrumented copy of each procedure that a CALL or DO block runs and that ends transactions. The
  * copy opens the next transaction after each COMMIT and ROLLBACK (transaction-control.ts,
  * session/procedures/procedures.sql).
  *
@@ -35,7 +35,7 @@ interface Called {
   readonly oid: string
   /** Its `xmin`. */
   readonly version: string
-  /** Changes if its copy could no longer stand in for it in this session. */
+  /** A digest of its definition, without its owner and privileges. */
   readonly digest: string
   /** True if a later schema of the search_path has a procedure of this name with other arguments. */
   readonly isAmbiguous: boolean
@@ -73,12 +73,23 @@ const controlOf = ({ source }: Called): TransactionControl => readTransactionCon
 
 const lastPart = /(?:"(?:[^"]|"")*"|[^."]*)$/
 
-const copyName = ({ called, namespace }: Called): string =>
-  `${copySchemaPrefix}${namespace}.${lastPart.exec(called)?.[0] ?? ''}`
+const variantSchemasMax = 3
+const variantInSql = new RegExp(`${copySchemaPrefix}\\d+((?:_\\d+)*)\\.`)
 
-function copyOf(overloads: readonly Called[]): CalledCopy | undefined {
-  const digests = overloads.map(({ digest }) => digest).toSorted()
-  return overloads[0] && { name: copyName(overloads[0]), versions: digests.join(' ') }
+/**
+ * Returns the suffix of the copies' schemas. If the search_path leads a procedure's calls into other schemas, its copy
+ * names these, so sessions with other paths need other copies. If they still share one, `allwrite.check_call()` notices.
+ */
+function variantOf(found: ReadonlyMap<string, readonly Called[]>, { instrumentedAs }: WriteStatement): string {
+  if (instrumentedAs !== undefined) return variantInSql.exec(instrumentedAs)?.[1] ?? ''
+  const others = [...found.values()].flat().flatMap((caller) => {
+    const unqualified = controlOf(caller).calls.filter((called) => lastPart.exec(called)?.[0] === called)
+    return unqualified
+      .flatMap((called) => found.get(called)?.[0]?.namespace ?? [])
+      .filter((oid) => oid !== caller.namespace)
+  })
+  const newest = [...new Set(others)].toSorted((a, b) => Number(b) - Number(a)).slice(0, variantSchemasMax)
+  return newest.map((oid) => `_${oid}`).join('')
 }
 
 /** One session's state for procedures. */
@@ -117,16 +128,21 @@ export async function instrumentStatement(
   const hasSnapshot = core.state === 'implicit' || core.state === 'explicit'
   if (hasSnapshot && !(await services.areCurrent([...found.values()].flat())))
     return isPrepared ? changedProcedureError() : undefined
-  const renamed = (called: string): CalledCopy | undefined =>
-    ending.has(called) ? copyOf(found.get(called) ?? []) : undefined
+  const variant = variantOf(found, statement)
+  const schemaOf = ({ namespace }: Called): string => `${copySchemaPrefix}${namespace}${variant}`
+  const renamed = (called: string): CalledCopy | undefined => {
+    const row = ending.has(called) ? found.get(called)?.[0] : undefined
+    return row && { schema: schemaOf(row), name: `${schemaOf(row)}.${lastPart.exec(called)?.[0] ?? ''}` }
+  }
   if ([...ending].some((called) => found.get(called)?.[0]?.isAmbiguous)) return ambiguousNameError()
   const outdated = name === undefined ? undefined : await checkPreparedCall(core, statement, name, renamed(name))
   if (outdated) return outdated
   for (const called of ending) {
     // Also copy overloads that end no transactions, because the server chooses by the arguments.
     for (const row of found.get(called) ?? []) {
-      shownSchemas.set(`${copySchemaPrefix}${row.namespace}`, row.visible ? '' : `${row.schema}.`)
-      await services.createInstrumentedCopy(row.oid, row.source && instrumentBody(row.source, renamed))
+      shownSchemas.set(schemaOf(row), row.visible ? '' : `${row.schema}.`)
+      const source = row.source && instrumentBody(row.source, renamed)
+      if (!(await services.renewCopy({ ...row, schema: schemaOf(row), source }))) return lockedCopyError(called)
     }
   }
   const refreshed = hasSnapshot ? await core.call('refresh_catalog_cache', []) : undefined
@@ -160,6 +176,12 @@ const ambiguousNameError = (): AllwriteError =>
     },
   )
 
+const lockedCopyError = (called: string): AllwriteError =>
+  new AllwriteError('unavailable', `cannot call procedure ${called} while another transaction is dropping it`, {
+    sqlState: '55P03',
+    hint: 'Retry when that transaction has ended.',
+  })
+
 const otherSchemaError = (): AllwriteError =>
   new AllwriteError(
     'unsupported',
@@ -180,7 +202,7 @@ function codeIn(text: string): string | undefined {
   return piece?.type === 'DoStmt' ? codeOfDo(piece.body) : undefined
 }
 
-const copyInMessage = new RegExp(`"?(${copySchemaPrefix}\\d+)"?\\.`, 'g')
+const copyInMessage = new RegExp(`"?(${copySchemaPrefix}[\\d_]+)"?\\.`, 'g')
 /** Matches a CONTEXT field up to the line of the agent's commit trigger. */
 const atCommit = /^W[^]*?PL\/pgSQL function (?:"?allwrite"?\.)?"?allwrite_at_commit"?\(\)[^\n]*(?:\n|$)/
 

@@ -11,7 +11,7 @@
  * The notices and the capture nonces contain a token that only the agent and this code know. A transaction that was not opened is
  * READ ONLY by the session's default, so no write escapes capture.
  *
- * Each COMMIT is followed by open_transaction() in the procedure's instrumented copy (_twin_), which lives in a
+ * Each COMMIT is followed by open_transaction() in the procedure's instrumented copy, which lives in a
  * separate schema. statement/transaction-control.ts generates its source. Only the agent calls these copies.
  * Their schema names begin with pg_, so they do not appear in dumps or in \dn.
  */
@@ -39,7 +39,8 @@ ALTER TABLE allwrite.procedure ADD COLUMN IF NOT EXISTS previous cid;
 REVOKE ALL ON allwrite.procedure FROM PUBLIC;
 
 DROP FUNCTION IF EXISTS allwrite.gate_key(text, text), allwrite.shut_gates(text, integer), allwrite.permit_commit(text, integer),
-  allwrite.open_gate(text, text), allwrite.await_gate(text, text), allwrite.await_permit(text, integer);
+  allwrite.open_gate(text, text), allwrite.await_gate(text, text), allwrite.await_permit(text, integer),
+  allwrite.make_twin(oid, text);
 
 CREATE OR REPLACE FUNCTION allwrite.tell_agent(message text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = notice AS $$
@@ -182,9 +183,7 @@ BEGIN
              'called', f.called, 'oid', p.oid::text, 'version', p.xmin::text,
              'source', CASE WHEN l.lanname = 'plpgsql' AND NOT p.prosecdef THEN p.prosrc END,
              'schema', format('%I', f.nspname), 'namespace', p.pronamespace::text, 'visible', f.place IS NOT NULL,
-             'isAmbiguous', rival.is_found,
-             'digest', md5(ROW(to_jsonb(p) - '{proowner,proacl}'::text[], rival.is_found,
-                               has_function_privilege(p.oid, 'EXECUTE'))::text)))
+             'isAmbiguous', rival.is_found, 'digest', md5((to_jsonb(p) - '{proowner,proacl}'::text[])::text)))
       FROM first f JOIN pg_proc p ON p.oid = (f.proc).oid JOIN pg_language l ON l.oid = p.prolang,
            LATERAL (SELECT EXISTS (SELECT allwrite.call_signature(o.proc) FROM candidate o WHERE o.called = f.called
                                    EXCEPT SELECT allwrite.call_signature(o.proc) FROM first o WHERE o.called = f.called)
@@ -202,14 +201,26 @@ BEGIN
   RAISE EXCEPTION 'procedure % does not exist', called USING ERRCODE = '42883';
 END $$;
 
+-- Returns true if the copies in a schema correspond to these procedures, which are a result of procedures_called().
+CREATE OR REPLACE FUNCTION allwrite.has_current_copies(originals jsonb, home name) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  WITH original AS (
+    SELECT p.proname, o.digest, o."isAmbiguous" AS is_ambiguous, has_function_privilege(p.oid, 'EXECUTE') AS may_run
+      FROM jsonb_to_recordset(originals) o (oid oid, digest text, "isAmbiguous" boolean) JOIN pg_proc p USING (oid)
+  ), copy AS (
+    SELECT right(p.prosrc, 32) AS digest, has_function_privilege(p.oid, 'EXECUTE') AS may_run FROM pg_proc p
+     WHERE p.proname = (SELECT min(proname::text)::name FROM original) AND p.pronamespace = to_regnamespace(home)
+  )
+  SELECT count(*) > 0 AND bool_and(coalesce(o.may_run = c.may_run AND NOT o.is_ambiguous, false))
+    FROM original o FULL JOIN copy c USING (digest)
+$$;
+
 -- Precedes each nested call of a copy, because the name was resolved when the outer command began.
--- called: a JSON array with that name. versions: the sorted digests of the procedures that it had then.
-CREATE OR REPLACE PROCEDURE allwrite.check_call(called text, versions text)
+-- called: a JSON array with that name. home: the schema of the copy.
+CREATE OR REPLACE PROCEDURE allwrite.check_call(called text, home text)
 LANGUAGE plpgsql AS $$
 BEGIN
-  IF (SELECT pg_catalog.string_agg(p.digest, ' ' ORDER BY p.digest COLLATE pg_catalog."C")
-        FROM pg_catalog.jsonb_to_recordset(allwrite.procedures_called(called)::pg_catalog.jsonb)
-             AS p (digest pg_catalog.text)) OPERATOR(pg_catalog.=) versions THEN
+  IF allwrite.has_current_copies(allwrite.procedures_called(called)::pg_catalog.jsonb, home::pg_catalog.name) THEN
     RETURN;
   END IF;
   RAISE EXCEPTION 'cannot call a procedure that ends transactions, because it or the search path has changed'
@@ -247,64 +258,76 @@ BEGIN
   wrapper.prosqlbody := NULL;
   wrapper.prosecdef := false;
   -- With any SET clause, PostgreSQL forbids transaction control.
-  wrapper.proconfig := '{default_transaction_read_only=on}';
+  wrapper.proconfig := '{default_transaction_read_only=off}';
   RETURN wrapper;
 END $$;
 
-CREATE OR REPLACE FUNCTION allwrite.drop_twins(twins oid[]) RETURNS void
+CREATE OR REPLACE FUNCTION allwrite.drop_copies(copies oid[]) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-  DELETE FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = ANY (twins);
-  DELETE FROM pg_proc WHERE oid = ANY (twins);
+  DELETE FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = ANY (copies);
+  DELETE FROM pg_proc WHERE oid = ANY (copies);
 $$;
 
--- Creates the instrumented copy of a procedure, or replaces it if the procedure has changed.
--- source: NULL for a wrapper.
+-- Creates a schema for copies. It is dropped with any of the schemas whose OIDs are in its name.
+CREATE OR REPLACE FUNCTION allwrite.create_copy_schema(home name) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET allow_system_table_mods = on
+  SET session_replication_role = replica AS $$
+BEGIN
+  EXECUTE format('CREATE SCHEMA %I', home);
+  EXECUTE format('GRANT USAGE ON SCHEMA %I TO PUBLIC', home);
+  INSERT INTO pg_depend
+  SELECT 'pg_namespace'::regclass, home::regnamespace, 0, 'pg_namespace'::regclass, digits[1]::oid, 0, 'a'
+    FROM regexp_matches(home, '\d+', 'g') digits;
+END $$;
+
+-- Creates the instrumented copy of a procedure, or replaces it if the procedure has changed. source: NULL for a
+-- wrapper. Returns false if an open transaction is dropping the previous copy, because the caller must not wait long.
 --
 -- DDL does not update a copy, and other nodes may have none. So nothing about a copy may obstruct DDL or depend on its
 -- effects: automatic dependencies drop it with the original or the schema, and it belongs to the agent's role.
-CREATE OR REPLACE FUNCTION allwrite.make_twin(original oid, source text) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET allow_system_table_mods = on SET session_replication_role = replica AS $$
+CREATE OR REPLACE FUNCTION allwrite.renew_copy(original oid, home name, source text, digest text) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 AS $$
 DECLARE
-  wanted pg_proc; present pg_proc; home name; of_home regnamespace;
+  wanted pg_proc; present pg_proc;
 BEGIN
-  SELECT * INTO wanted FROM pg_proc WHERE oid = original;
-  IF wanted.oid IS NULL THEN RETURN; END IF;
-  home := '@copySchemaPrefix@' || wanted.pronamespace::oid;
   -- Two sessions may request the same copy concurrently.
   PERFORM allwrite.raw_pg_advisory_xact_lock('pg_proc'::regclass::integer, 0);
-  of_home := wanted.pronamespace;
-  IF to_regnamespace(home) IS NULL THEN
-    EXECUTE format('CREATE SCHEMA %I', home);
-    EXECUTE format('GRANT USAGE ON SCHEMA %I TO PUBLIC', home);
-    INSERT INTO pg_depend
-    VALUES ('pg_namespace'::regclass, home::regnamespace, 0, 'pg_namespace'::regclass, of_home, 0, 'a');
-  END IF;
-  -- If a procedure was renamed or moved, its copy must no longer answer to the previous name.
-  PERFORM allwrite.drop_twins(ARRAY(
-    SELECT t.oid FROM pg_proc t
-      JOIN pg_depend d ON d.classid = 'pg_proc'::regclass AND d.objid = t.oid AND d.refclassid = 'pg_proc'::regclass
-      JOIN pg_proc o ON o.oid = d.refobjid
-     WHERE t.proname = wanted.proname AND t.pronamespace = home::regnamespace
-       AND (o.proname, o.pronamespace) <> (wanted.proname, of_home::oid)));
-  SELECT p.* INTO present FROM pg_depend d JOIN pg_proc p ON p.oid = d.objid JOIN pg_namespace n ON n.oid = p.pronamespace
-   WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = original AND d.classid = 'pg_proc'::regclass AND n.nspname ~ '^@copySchemaPrefix@';
+  SET LOCAL lock_timeout = '250ms';
+  SELECT * INTO wanted FROM pg_proc WHERE oid = original;
+  IF wanted.oid IS NULL THEN RETURN true; END IF;
+  IF to_regnamespace(home) IS NULL THEN PERFORM allwrite.create_copy_schema(home); END IF;
+  -- If a procedure was renamed or moved, or dropped while its copy was made, that copy must not answer to this name.
+  PERFORM allwrite.drop_copies(ARRAY(
+    SELECT c.oid FROM pg_proc c
+     WHERE c.proname = wanted.proname AND c.pronamespace = home::regnamespace AND NOT EXISTS (
+      SELECT FROM pg_depend d JOIN pg_proc o ON o.oid = d.refobjid
+       WHERE d.classid = 'pg_proc'::regclass AND d.objid = c.oid AND d.refclassid = 'pg_proc'::regclass
+         AND o.proname = wanted.proname AND o.pronamespace = wanted.pronamespace)));
+  SELECT p.* INTO present FROM pg_depend d JOIN pg_proc p ON p.oid = d.objid
+   WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = original AND d.classid = 'pg_proc'::regclass
+     AND p.pronamespace = home::regnamespace;
   wanted.oid := coalesce(present.oid, pg_nextoid('pg_proc', 'oid', 'pg_proc_oid_index'));
   wanted.prosrc := source;
   IF source IS NULL OR wanted.prosecdef
      OR wanted.prolang <> (SELECT oid FROM pg_language WHERE lanname = 'plpgsql') THEN
     wanted := allwrite.wrap_procedure(wanted);
   END IF;
+  wanted.prosrc := wanted.prosrc || E'\n-- ' || digest;
   wanted.pronamespace := home::regnamespace;
   wanted.proacl := coalesce(wanted.proacl, acldefault('f', wanted.proowner));
   wanted.proowner := current_user::regrole;
-  IF present::text = wanted::text THEN RETURN; END IF;
-  PERFORM allwrite.drop_twins(ARRAY[present.oid]);
+  IF present::text = wanted::text THEN RETURN true; END IF;
+  PERFORM allwrite.drop_copies(ARRAY[present.oid]);
   INSERT INTO pg_proc SELECT wanted.*;
   INSERT INTO pg_depend VALUES ('pg_proc'::regclass, wanted.oid, 0, 'pg_proc'::regclass, original, 0, 'a'),
     ('pg_proc'::regclass, wanted.oid, 0, 'pg_namespace'::regclass, wanted.pronamespace, 0, 'a');
+  RETURN true;
+EXCEPTION WHEN lock_not_available THEN
+  RETURN false;
 END $$;
-REVOKE ALL ON FUNCTION allwrite.make_twin(oid, text), allwrite.drop_twins(oid[]) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.renew_copy(oid, name, text, text), allwrite.create_copy_schema(name),
+  allwrite.drop_copies(oid[]) FROM PUBLIC;
 
 -- The copies that another release has made may break the rules above.
-SELECT allwrite.drop_twins(ARRAY(SELECT p.oid FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
-                                  WHERE n.nspname ~ '^@copySchemaPrefix@'));
+SELECT allwrite.drop_copies(ARRAY(SELECT p.oid FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+                                   WHERE n.nspname ~ '^@copySchemaPrefix@'));

@@ -1,6 +1,6 @@
 /**
  * What the agent does for procedures on a connection of its own: it registers the backends that run them, and creates instrumented
- * copies (procedures.sql). All procedures of a database share that connection, and no query on it ever blocks.
+ * copies (procedures.sql). All procedures of a database share that connection, and no query on it waits for long.
  *
  * @module
  */
@@ -13,12 +13,21 @@ import type { Query } from '../../util/query.ts'
  * unreachable.
  */
 export interface ProcedureServices {
-  /** Creates the instrumented copy of a procedure, or replaces it if its source differs. Without a source, it is a wrapper. */
-  createInstrumentedCopy(oid: string, source: string | null): Promise<void>
+  /** Creates or replaces an instrumented copy. Returns false if an open transaction has locked the previous one. */
+  renewCopy(copy: InstrumentedCopy): Promise<boolean>
   /** Returns true if these are the latest committed versions (`xmin`) of the procedures. */
   areCurrent(procedures: readonly { readonly oid: string; readonly version: string }[]): Promise<boolean>
   /** Makes this backend's commits pause, in the transactions that it opens with `allwrite.open_transaction()`. */
   register(backendPid: number, pool: string): Promise<Registration>
+}
+
+export interface InstrumentedCopy {
+  /** The OID and the digest of the original. */
+  readonly oid: string
+  readonly digest: string
+  readonly schema: string
+  /** Null for a wrapper. */
+  readonly source: string | null
 }
 
 /** The registration of one command. Its transactions are numbered from 1. */
@@ -67,8 +76,9 @@ export const createProcedureServices = (connect: () => Promise<Query>): Procedur
     }
   }
   return {
-    async createInstrumentedCopy(oid, source) {
-      await ask('SELECT allwrite.make_twin($1::oid, $2)::text', [oid, source])
+    async renewCopy({ oid, schema, source, digest }) {
+      const sql = "SELECT 'renewed' WHERE allwrite.renew_copy($1::oid, $2::name, $3, $4)"
+      return (await ask(sql, [oid, schema, source, digest])).length > 0
     },
     async areCurrent(procedures) {
       return (await ask(outdatedSql, [JSON.stringify(procedures, ['oid', 'version'])])).length === 0

@@ -463,5 +463,5 @@ export const testFeatures = (options: Partial<TestOptions>): SessionFeatures => 
     databaseHooks(core, { databaseResult: noNotices, clearPools: () => () => undefined, ...options }),
     uniqueViolationHooks(core, options.keyTaken ?? (() => Promise.resolve(undefined))),
   ],
-  procedures: options.procedures ?? { createInstrumentedCopy: missing, areCurrent: missing, register: missing },
+  procedures: options.procedures ?? { renewCopy: missing, areCurrent: missing, register: missing },
 })
