@@ -5,6 +5,8 @@ import { Client } from 'pg'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { errorOf } from '#testing/errors.ts'
+import { WireSession } from '#testing/wire-differential/client.ts'
+import { flush, query, sync } from '#testing/wire-differential/script.ts'
 import { whileStopped } from '../system/rules-cluster.ts'
 
 const skip = needsCluster
@@ -104,3 +106,12 @@ test(
     await Promise.all([client.end(), other.end()])
   },
 )
+
+test('reading the level keeps a suspended portal whose statement the agent has forgotten', { skip }, async () => {
+  const session = await WireSession.open(new URL(cluster.urlOf(2)), 30_000)
+  await session.send([['P', 'rows', 'select generate_series(1, 3)'], sync])
+  for (const sql of ['begin', 'savepoint s', 'discard all', 'rollback to s']) await session.send([query(sql)])
+  await session.send([['B', '', 'rows', []], ['E', '', 1], flush])
+  assert.deepEqual((await session.send([['E', '', 1], flush])).flat(), ['D 2', 's'])
+  await session.end()
+})

@@ -305,7 +305,7 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
     const sink: FrameSink = (type, buffer, start, end) => {
       if (type === backendType.row) parts.push(Buffer.from(buffer.subarray(start, end)))
     }
-    const keep = this.names.unnamedLive || this.names.portal('') !== undefined || options.isEssential === true
+    const keep = this.names.unnamedLive || this.names.hasUnnamedPortal || options.isEssential === true
     const answer = await this[via](encodeAgentStatement(sql, keep), { ...options, sink })
     return { ...answer, value: Buffer.concat(parts).toString(this.encoding, rowHeaderBytes) }
   }

@@ -69,6 +69,8 @@ export class StatementNames {
   forgotten = 0
   /** The client has an unnamed prepared statement that it may still use. */
   unnamedLive = false
+  /** True if the client has bound the unnamed portal in this transaction, even to a statement that is unknown here. */
+  hasUnnamedPortal = false
 
   /** Records a Parse that is about to be sent. */
   parsing(name: string, statement: ClassifiedStatement, types: Buffer): void {
@@ -129,6 +131,7 @@ export class StatementNames {
 
   /** Records a Bind. @param statement undefined for opaque code */
   bind(portal: string, statement: ClassifiedStatement | undefined): void {
+    this.hasUnnamedPortal ||= portal === ''
     this.#portals.delete(portal)
     if (statement) this.#portals.set(portal, statement)
     trim(this.#portals, mayBeOpaque)
@@ -165,6 +168,7 @@ export class StatementNames {
 
   transactionEnded(): void {
     this.#portals.clear()
+    this.hasUnnamedPortal = false
   }
 }
 
