@@ -1,11 +1,13 @@
 /** Checks that balanced reads stay on the write node if their meaning depends on the node (ADR 88). */
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
+import { setTimeout as delay } from 'node:timers/promises'
 import type { Client } from 'pg'
 import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { waitForRowOnAllNodes } from '#testing/convergence.ts'
 import { outcomeOf } from '#testing/errors.ts'
+import { signal, withDescendants } from '#testing/processes.ts'
 import { withSettings } from '#testing/workloads/sessions.ts'
 
 const skip = needsCluster
@@ -89,6 +91,26 @@ test('an ordinary query stays on its read node, also in a READ ONLY transaction'
     await reader.query(sql)
   assert.notEqual(await nodeOf(reader, query, 'prepared'), writeNode)
   await reader.query('commit')
+})
+
+test('a snapshot includes every commit before the first query, whatever else has preceded it', { skip }, async () => {
+  const writer = await connectTo(cluster.url)
+  await writer.query('create table counter (id int primary key, n int); insert into counter values (1, 0)')
+  const server = (await cluster.status()).find(({ id }) => id === 'n2')?.postgresPid
+  assert(server)
+  for (const first of ['savepoint s', 'set default_transaction_read_only = on', 'lock item in access share mode']) {
+    await using reader = await openReader()
+    for (const sql of ['table counter', 'begin isolation level repeatable read read only', first])
+      await reader.query(sql)
+    const workers = withDescendants([server]).filter(({ command }) => command.includes('apply worker'))
+    assert.notEqual(workers.length, 0)
+    for (const { pid } of workers) signal(pid, 'SIGSTOP')
+    const written = await value(writer, 'update counter set n = n + 1 returning n')
+    const read = value(reader, 'select n from counter')
+    await Promise.race([read, delay(500)]).finally(() => workers.forEach(({ pid }) => signal(pid, 'SIGCONT')))
+    assert.equal(await read, written, first)
+  }
+  await writer.end()
 })
 
 test('a READ ONLY transaction moves to the write node when a later statement needs it', { skip }, async () => {

@@ -228,7 +228,7 @@ async function readsNothingNew(core: Core, first: ClientFrame): Promise<boolean>
   const kind = core.state === 'explicit' ? onlyStatementOf(core, first)?.kind : undefined
   if (kind === undefined) return false
   if (kind === 'commit' || kind === 'rollback') return true
-  if (core.work.early === undefined) return false
+  if (!core.work.hasQueried) return false
   const answer = await core.queryValue('SHOW transaction_isolation')
   if (core.aborting) return false
   if (answer.error) {

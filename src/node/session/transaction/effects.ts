@@ -17,12 +17,17 @@ import { reclassify } from '../protocol/decode-sql.ts'
 import { recordAllocation } from './proven-code.ts'
 
 const cursorCommands: ReadonlySet<string> = new Set(['FETCH', 'MOVE', 'CLOSE CURSOR', 'CLOSE CURSOR ALL'])
+const queryCommands: ReadonlySet<string> = new Set(['SELECT', 'INSERT', 'UPDATE', 'DELETE', 'MERGE'])
 
 export function recordEffects(core: Core, plan: Plan): void {
   const { changes, statement } = plan
   if (isJournaled(plan)) core.work.journaled = true
   // A failed statement may have paused the transaction's streaming, which `unseen_writes()` resumes.
   if (statement?.kind === 'rollback_to') core.work.mayHaveUndecodedWrites = true
+  // An error before a query makes the server skip it, so the query counts only until the next ROLLBACK TO.
+  if (statement?.kind === 'rollback_to') core.work.hasQueried = false
+  else if (statement?.kind === 'readOnly' || statement?.kind === 'write')
+    core.work.hasQueried ||= queryCommands.has(statement.tag)
   if (changes?.outlasts !== undefined) core.reportSessionChange(changes.outlasts)
   if (changes?.outlasts === 'incidental') core.work.plainDdlCount += 1
   else if (plan.kind !== 'begin' && plan.kind !== 'end') core.work.plainDdlCount = Number.NaN

@@ -57,6 +57,8 @@ export class Transaction {
   boundsMs: number | undefined
   /** Applied position before its first statement; undefined: no statement yet. */
   early: Position | undefined
+  /** True if it has certainly taken a snapshot. Many statements that set `early` take none, such as SAVEPOINT. */
+  hasQueried = false
   /**
    * If the first statement only locks rows, the applied position when its first row was seen (ADR 13, "Waiters"). Later
    * statements run at or after that position.
