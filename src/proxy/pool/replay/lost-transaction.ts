@@ -81,10 +81,10 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
   const status = inBlock ? Status.failed : Status.idle
   if (request && !inBlock && error.code !== 'conflict')
     session.refusal ??= new Refusal(error).add(request.frames, state)
+  const mayGoUnseen = inBlock && request !== undefined && awaitsOnlyCleanUp(request, session)
   if (request) session.respondWithError(error, status, request.view)
   if (request === undefined) session.transaction.pendingError = { error, status: inBlock ? knownStatus : status }
-  else if (inBlock && request.frames.length > 0 && isCleanUp(request.frames, session))
-    session.transaction.pendingError = { error, status }
+  else if (mayGoUnseen) session.transaction.pendingError = { error, status }
   // Set this before any await. The next connection may be lost too, and later statements must not run outside the
   // transaction block.
   session.status = status
@@ -147,6 +147,12 @@ function isInBlockAfterError({ transaction, status, state }: PooledSession): boo
   // The tags do not show AND CHAIN or TO SAVEPOINT.
   const last = ends.get(lastControlAt)
   return last !== 'commit' && last !== 'rollback'
+}
+
+/** After a Flush, a request's earlier statements may be complete, so that only the Close of their portal remains. */
+function awaitsOnlyCleanUp({ frames, view }: RecordedRequest, session: PooledSession): boolean {
+  const onlyCloses = !view.hasError && view.outstanding.every((kind) => kind === 'close' || kind === 'sync')
+  return onlyCloses || (frames.length > 0 && isCleanUp(frames, session))
 }
 
 /** Returns true for messages that drivers send on their own, and whose error they may ignore. */

@@ -200,6 +200,11 @@ test('clean-up in the extended protocol does not consume the error of a lost tra
     equal(await afterLoss(inBlock, 'CtCt', [query('COMMIT')], [...run(sql), sync]), '12EeEi', sql)
 })
 
+test('the Close of a flushed portal does not consume the error of a lost transaction', async () => {
+  const flushed = [...inBlock, ...run('INSERT a'), flush]
+  match(await afterLoss(flushed, 'CtCt12C', [query('COMMIT')], [close('P', ''), sync]), /^(Ee|3t)Ei$/)
+})
+
 test('to prepare a COMMIT or ROLLBACK neither ends a lost transaction nor consumes its error', async () => {
   for (const sql of ['COMMIT', 'ROLLBACK']) {
     const prepare = [parse('e', sql), describe('S', 'e'), sync]
