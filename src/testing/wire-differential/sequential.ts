@@ -310,7 +310,9 @@ export const playSequential = async (lane: Lane, script: Script, gate?: FaultGat
     const failure = isInterrupted ? undefined : difference
     mayHaveLaterSnapshot ||=
       sinceFixedSnapshot.test(log.history) && (one.followsKill || lateParseOrders(played).length > 0)
-    if (failure !== undefined && mayHaveLaterSnapshot) isInterrupted = true
+    // The settings of a lost transaction are undone before a statement reports its error.
+    const mayBeLost = one.followsKill && failure?.signature.startsWith('Z T instead of Z T') === true
+    if (failure !== undefined && (mayHaveLaterSnapshot || mayBeLost)) isInterrupted = true
     else if (failure !== undefined) throw new Failure(failure.signature, `step ${at + 1}, ${failure.message}`)
     if (one.responses.flat().includes(hang)) break
   }
