@@ -106,8 +106,7 @@ const runningStatement = (source: string, kind: string, ordinal = 0): ParsedStat
   if (pieces.length === 1) return pieces[0]!
   const commands = pieces.filter(firesEventTrigger)
   const running = commands[(ordinal - 1) % commands.length]
-  // Parsed again, because the locations in a tree count from the start of the whole string.
-  if (running !== undefined && kind.startsWith(verbOf(running))) return runningStatement(running.source, kind)
+  if (running !== undefined && kind.startsWith(verbOf(running))) return running
   throw unsupported(
     `cannot identify the text of a ${kind.toUpperCase()} command for replication`,
     'Pass one statement to each EXECUTE, and leave standard_conforming_strings on.',

@@ -63,7 +63,7 @@ export function parse(source: string): Parsed {
   const statements = list(tree(raw)['stmts']).map(tree)
   const only = statements[0]
   if (statements.length === 1 && only !== undefined) {
-    return { kind: 'statements', pieces: [piece(only, source, 0)] }
+    return { kind: 'statements', pieces: [piece(only, blankEmptyStatements(only, source), 0)] }
   }
   return { kind: 'statements', pieces: slices(statements, source) }
 }
@@ -82,6 +82,15 @@ export function parseProcedural(definition: string): Tree | undefined {
   }
 }
 
+/** Replaces the semicolons before a statement with spaces. Its first token is then its keyword, and all positions stay. */
+function blankEmptyStatements(statement: Tree, source: string): string {
+  const start = number(statement['stmt_location'])
+  if (start === 0 || !source.slice(0, start).includes(';')) return source
+  const utf8 = Buffer.from(source)
+  for (const semicolon of tokens(utf8.toString('utf8', 0, start))) utf8.write(' ', semicolon.start)
+  return utf8.toString()
+}
+
 function piece(statement: Tree, source: string, offset: number): ParsedStatement {
   const node = tree(statement['stmt'])
   return { ...unwrap(node), node, source, offset }
@@ -96,7 +105,17 @@ function slices(statements: readonly Tree[], source: string): ParsedStatement[] 
     const length = number(statement['stmt_len'])
     offset += codePoints(utf8.toString('utf8', before, start))
     before = start
+    if (start > 0) shiftLocations(statement, start)
     return piece(statement, utf8.toString('utf8', start, length === 0 ? utf8.length : start + length), offset)
+  })
+}
+
+/** Makes the tree's locations count from the start of the statement's own source. An unknown location is -1. */
+function shiftLocations(statement: Tree, start: number): void {
+  some(statement, (node) => {
+    const location = number(node['location'])
+    if (location >= start) Object.assign(node, { location: location - start })
+    return false
   })
 }
 
@@ -145,7 +164,7 @@ export function some(value: unknown, visit: (node: Tree) => boolean): boolean {
   const stack: unknown[] = [value]
   while (stack.length > 0) {
     const next = stack.pop()
-    if (Array.isArray(next)) stack.push(...(next as unknown[]))
+    if (Array.isArray(next)) for (const item of next as unknown[]) stack.push(item)
     else if (isTree(next)) {
       if (visit(next)) return true
       for (const field in next) stack.push(next[field])

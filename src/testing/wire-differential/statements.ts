@@ -207,16 +207,18 @@ export const statements: Readonly<Record<string, (context: Context) => readonly 
 export const returnsGeneratedValues = (sql: string): boolean => /numbered|now\(\)/.test(sql)
 
 const comments = ['/* a /* nested */ commit; */', '/* select */', '-- rollback; \n', "/* ' */", '/**/', '\n\t']
+const emptyStatements = ';\t;'
 
-/** Returns the same statement with comments around its first word, which may be in upper case. */
+/** Returns the same statement between empty ones, with comments around its first word, which may be in upper case. */
 export const respell = (random: Random, sql: string): string => {
   const comment = (): string => (random.chance(0.5) ? random.pick(comments) : '')
   const spell = (word: string): string => comment() + (random.chance(0.5) ? word.toUpperCase() : word) + comment()
-  return sql.replace(/^\w+/, spell) + comment()
+  const empty = (): string => (random.chance(0.25) ? emptyStatements : '')
+  return empty() + sql.replace(/^\w+/, spell) + empty() + comment()
 }
 
 /** Undoes `respell`. A statement that is only a comment becomes empty. */
 export const plainSpelling = (sql: string): string =>
-  [...comments, '/* ping */']
+  [...comments, '/* ping */', emptyStatements]
     .reduce((text, comment) => text.replaceAll(comment, ''), sql)
     .replace(/^\w+/, (word) => word.toLowerCase())

@@ -22,6 +22,8 @@ test('optimistic locking with an xmin read on another node succeeds until the ro
   await assertAllEqual(bench.cluster())
   assert.equal(await read(), saved.rows[0]?.xmin)
   assert.equal((await there.query({ ...save, values: ['c', first] })).rowCount, 0)
+  await here.query(`begin; update doc set body = 'd' where xmin = '${await read()}'; commit`)
+  assert.deepEqual((await here.query('select body from doc')).rows, [{ body: 'd' }])
 })
 
 test('identical rows without a key are each deleted once, by ctids read on another node', async () => {

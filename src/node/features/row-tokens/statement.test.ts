@@ -8,7 +8,7 @@ before(() => loadParser())
 const rewritten = (sql: string): string => {
   const parsed = parse(sql)
   assert.equal(parsed.kind, 'statements')
-  const [piece] = parsed.kind === 'statements' ? parsed.pieces : []
+  const piece = parsed.kind === 'statements' ? parsed.pieces.at(-1) : undefined
   assert.ok(piece)
   return withRowTokens(piece, { isSystemRelation: (name) => name.startsWith('pg_') }) ?? 'as it is'
 }
@@ -27,6 +27,11 @@ test('xmin becomes a cluster-wide row version when returned or compared with a v
       'select s.xmin from (select (SELECT allwrite.row_version("a".*) AS xmin) from a join b using (id)) s',
   }
   for (const [sql, expected] of Object.entries(cases)) assert.equal(rewritten(sql), expected)
+})
+
+test('a statement is rewritten in the same way wherever it stands in a query string', () => {
+  for (const sql of ['select xmin, ctid from t', "update t set a = 1 where xmin = '7'"])
+    for (const earlier of ['begin; ', "select 'é';", ';']) assert.equal(rewritten(earlier + sql).trim(), rewritten(sql))
 })
 
 test('ctid becomes a cluster-wide row locator when returned or compared with a value', () => {
