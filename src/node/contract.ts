@@ -21,7 +21,7 @@
  */
 import type { AgentWait } from '../core/activity/load.ts'
 import type { Binding } from '../core/preamble.ts'
-import type { AllwriteError } from '../core/errors.ts'
+import { AllwriteError } from '../core/errors.ts'
 import type { NodeId, Position } from '../core/ids.ts'
 import type { ClientAddress } from '../wire/pgwire/client-address.ts'
 
@@ -116,6 +116,8 @@ export interface Submission {
   readonly isSchemaStable?: () => boolean | Promise<boolean>
   /** Set if the session would lose state when DDL aborts the transaction to get a table that it has only read. */
   readonly keepsState?: true | undefined
+  /** Set if a pool could not learn of the commit after a failure (ADR 29). The node then rejects any change. */
+  readonly isUncounted?: boolean | undefined
   /** Runs a step in the transaction, and returns whether it succeeded. Absent if the backend is paused inside its COMMIT. */
   readonly runStep?: ((step: SerializableStep) => Promise<boolean>) | undefined
   readonly participant: Participant
@@ -287,3 +289,11 @@ export const sampleLate = async (nodeApi: NodeApi): Promise<Position> => {
   await waitForLocalCommits(nodeApi)
   return nodeApi.applied()
 }
+
+export const becameReadOnlyError = (
+  detail = 'The cluster must record its changes in the same transaction.',
+): AllwriteError =>
+  new AllwriteError('unsupported', 'cannot commit a transaction that became read-only after it wrote', {
+    detail,
+    hint: 'Leave the transaction in READ WRITE mode.',
+  })

@@ -253,12 +253,21 @@ test('a READ ONLY transaction that needs the write node leaves no state on anoth
 test('a READ ONLY transaction can commit what PostgreSQL allows in it', { skip }, async () => {
   const client = await open()
   await client.query('create temporary table scratch (n int)')
-  for (const sql of ['insert into scratch values (1)', 'select txid_current()', 'lock table item', 'analyze item'])
+  for (const sql of [
+    'insert into scratch values (1)',
+    'select txid_current()',
+    'lock table item',
+    'analyze item',
+    // These take a writer's lock, but write nothing.
+    'analyze item; explain update item set n = 0',
+    'select txid_current(); lock table item in row exclusive mode',
+  ])
     assert.equal(await outcomeOf(client.query(`begin read only; ${sql}; commit`)), 'ok', sql)
   assert.equal(await value(client, 'table scratch'), 1)
   for (const sql of [
     'update item set n = 1 where id = 6',
     'truncate note',
+    'notify changes',
     'create function one() returns int return 1',
   ])
     assert.equal(await outcomeOf(client.query(`begin; ${sql}; set transaction read only; commit`)), '0A000', sql)

@@ -157,7 +157,10 @@ export interface DatabaseControl {
 }
 
 /** A submission without its functions. The main thread adds the role and the conditions. */
-export interface SubmitRequest extends Pick<Submission, 'nonce' | 'early' | 'late' | 'locks' | 'keepsState' | 'batch'> {
+export interface SubmitRequest extends Pick<
+  Submission,
+  'nonce' | 'early' | 'late' | 'locks' | 'keepsState' | 'isUncounted' | 'batch'
+> {
   readonly beganMs: number
   /** The schema epoch in which `isSchemaStable` has returned true. In any other, the session must be asked again. */
   readonly stableIn: number | undefined

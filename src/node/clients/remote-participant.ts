@@ -41,7 +41,7 @@ export class RemoteParticipant implements Participant {
 
   submit(request: SubmitRequest, user: string, conditions: Submission['conditions']): Promise<Outcome> {
     const { nodeApi, control } = this.#options
-    const { nonce, early, late, locks, keepsState, batch, stableIn } = request
+    const { nonce, early, late, locks, keepsState, isUncounted, batch, stableIn } = request
     this.#submissions += 1
     this.work.beganMs = request.beganMs
     return nodeApi.submit({
@@ -50,6 +50,7 @@ export class RemoteParticipant implements Participant {
       late,
       locks,
       keepsState,
+      isUncounted,
       batch,
       user,
       conditions,

@@ -27,7 +27,14 @@ import { SerializableTurns, type SerializableServer, type Turn, type Verdict } f
 import type { OwnDdl } from './own-ddl.ts'
 import type { Pending } from './pending.ts'
 import type { Candidate, RemoteCommands } from './remote-commands.ts'
-import type { Conflict, NodeApi, Outcome, Participant, Submission } from '../contract.ts'
+import {
+  becameReadOnlyError,
+  type Conflict,
+  type NodeApi,
+  type Outcome,
+  type Participant,
+  type Submission,
+} from '../contract.ts'
 
 /** The longest wait for the apply of other nodes' commands, such as CREATE DATABASE, in ms. After it, the keys decide. */
 const remoteCommandsMsMax = 60_000
@@ -336,6 +343,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const written = changes === undefined ? undefined : await build(changes, dependencies, kind, submission)
     const writeset = written?.empty === false ? written : unwritten(dependencies, kind)
     if (writeset === undefined) return commitAlone(submission.participant)
+    if (submission.isUncounted && !writeset.empty) return { kind: 'refused', error: becameReadOnlyError() }
     state.isSchemaStable = isSchemaStable
     if (writeset.footprint !== undefined) state.footprint = await writeset.footprint.build()
     const speculative = await requestSpeculativeApply(state, writeset, captured)
@@ -535,7 +543,6 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
 
 /** The error for a transaction whose streaming is paused and cannot be resumed (catalog/sql/capture/streaming.sql). */
 const incompleteCaptureError = (): AllwriteError =>
-  new AllwriteError('unsupported', 'cannot commit a transaction that became read-only after it wrote', {
-    detail: 'Logical decoding has not delivered all of its changes, because of a failed write or a large object.',
-    hint: 'Leave the transaction in READ WRITE mode.',
-  })
+  becameReadOnlyError(
+    'Logical decoding has not delivered all of its changes, because of a failed write or a large object.',
+  )

@@ -222,9 +222,3 @@ export const encodingChangedError = (): AllwriteError =>
     detail: 'It has characters outside ASCII, and was sent or prepared before client_encoding changed.',
     hint: 'Set client_encoding in a separate query, before you send or prepare other statements.',
   })
-
-export const becameReadOnlyError = (): AllwriteError =>
-  new AllwriteError('unsupported', 'cannot commit a transaction that became read-only after it wrote', {
-    detail: 'The cluster must record its changes in the same transaction.',
-    hint: 'Leave the transaction in READ WRITE mode.',
-  })

@@ -18,13 +18,7 @@ import type { Position } from '../../../core/ids.ts'
 import { fieldsOfError } from '../../../wire/pgwire/errors.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 import { terminateMsMax } from './abort.ts'
-import {
-  becameReadOnlyError,
-  errorFrame,
-  outcomeUnknownError,
-  settingsKeptError,
-  undecodableWriteError,
-} from '../protocol/errors.ts'
+import { errorFrame, outcomeUnknownError, settingsKeptError, undecodableWriteError } from '../protocol/errors.ts'
 import { captureFast, captureWithRowLocks } from './capture-call.ts'
 import { watchClassification } from './classification-watch.ts'
 import type { Plan } from '../../statement/plan.ts'
@@ -32,8 +26,8 @@ import { captureDeferred, closeCursors, mayTriggersWrite, PausedCommit } from '.
 import { isInReadOnlySavepoint, releaseSavepoints } from '../backend/read-only-savepoints.ts'
 import { BackendLost, hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
 import {
+  becameReadOnlyError,
   waitForLocalCommits,
-  type Batch,
   type Conflict,
   type Outcome,
   type SerializableStep,
@@ -158,7 +152,8 @@ export class Commit implements Committer {
     if (last) this.#announce(last)
     // The pool needs the sequence values even if this node fails before it responds.
     else if (work.allocates) core.out.flush()
-    const settling = this.#settle(await this.#submit(work), chain && isExplicit, work)
+    const isUncounted = Boolean(core.pooled) && !work.isIntermediate && typeof this.#count !== 'string'
+    const settling = this.#settle(await this.#submit(work, { isUncounted }), chain && isExplicit, work)
     return this.#paused ? this.#endPaused(await settling) : settling
   }
 
@@ -183,7 +178,7 @@ export class Commit implements Committer {
     this.#late = late
     this.#locks = locks
     this.#submitted(nonce, xid, 'COMMIT')
-    return this.#settle(await this.#submit(work, batch), false, work)
+    return this.#settle(await this.#submit(work, { batch }), false, work)
   }
 
   /**
@@ -199,9 +194,10 @@ export class Commit implements Committer {
     announceCommit(this.#core, this.#count, parts)
   }
 
-  #submit(work: Transaction, batch?: Batch): Promise<Outcome> {
+  #submit(work: Transaction, { batch, isUncounted }: Pick<Submission, 'batch' | 'isUncounted'>): Promise<Outcome> {
     return submit(this.#core, {
       batch,
+      isUncounted,
       nonce: this.#nonce,
       early: this.#early(work),
       late: this.#late,

@@ -20,21 +20,10 @@ LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS 
   INSERT INTO allwrite.connection VALUES ($1, 0, false, now())
 $$;
 
--- A read-only transaction cannot be counted. That is harmless if it has written only temporary tables or statistics, because
--- the pool may then repeat it.
-CREATE OR REPLACE FUNCTION allwrite.reject_if_written() RETURNS void
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-  IF EXISTS (SELECT FROM pg_lock_status() l LEFT JOIN LATERAL (SELECT k.xmin, k.relpersistence, k.relkind FROM pg_class k WHERE k.oid = l.relation OFFSET 0) c ON true
-              WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.locktype = 'relation' AND l.mode NOT IN ('AccessShareLock', 'SIReadLock')
-                AND c.relpersistence IS DISTINCT FROM 't' AND (l.mode = 'RowExclusiveLock' AND c.relkind <> 'S' OR c.xmin IS NULL OR allwrite.own_write(c.xmin))) THEN
-    RAISE EXCEPTION 'cannot commit a transaction that became read-only after it wrote' USING ERRCODE = '0A000',
-      DETAIL = 'The connection pool must record the commit in the same transaction.', HINT = 'Leave the transaction in READ WRITE mode.';
-  END IF;
-END $$;
-REVOKE ALL ON FUNCTION allwrite.reject_if_written() FROM PUBLIC;
+DROP FUNCTION IF EXISTS allwrite.reject_if_written();
 
 -- The agent calls this before the capture, once in each write transaction. It has no SET clause because it runs often.
+-- A read-only transaction cannot be counted, so the agent commits it only if it has nothing to replicate.
 -- id: the row's key. If a space and a second key follow, the row gets that key.
 CREATE OR REPLACE FUNCTION allwrite.count_transaction(id text) RETURNS text
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER AS $$
@@ -43,7 +32,6 @@ DECLARE
 BEGIN
   IF allwrite.raw_pg_current_xact_id_if_assigned() IS NULL THEN RETURN NULL; END IF;
   IF pg_catalog.current_setting('transaction_read_only') OPERATOR(pg_catalog.=) 'on' THEN
-    PERFORM allwrite.reject_if_written();
     RETURN NULL;
   ELSIF pg_catalog.strpos($1, ' ') OPERATOR(pg_catalog.>) 0 OR pg_catalog.current_setting('transaction_isolation') OPERATOR(pg_catalog.=) 'serializable' THEN
     -- A scan would take predicate locks that cover other connections' rows. A missing row is inserted as closed.
