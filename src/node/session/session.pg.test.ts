@@ -112,6 +112,17 @@ describe('a transaction that loses a conflict', () => {
     assert.deepEqual(await through.client.query('commit'), [lostText, 'Z "I"'])
     assert.equal(await value(1), 'v1')
   })
+  test('certification: a batch that has replaced the unnamed statement that it began with is not retried', async () => {
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
+    const run = [bindPlain('', ''), execute('')]
+    through.client.send(parse('', "update t set v = v || 'a' where id = 1"), sync)
+    await through.client.until('Z')
+    lose(nodeApi, 1)
+    through.client.send(...run, parse('', "update t set v = v || 'b' where id = 1"), ...run, sync)
+    const responses = (await through.client.until('Z')).map(show)
+    assert.deepEqual([await value(1), responses.at(-2)], ['v1', lostText])
+  })
   test('certification: a rejected submission reports its own error', async () => {
     const nodeApi = new FakeNodeApi()
     await using through = await open(nodeApi)

@@ -217,7 +217,7 @@ class ClientSession implements Session, FastPathHost {
   hasWorkDue(): boolean {
     const { ended, stateLost, bruteForce, schemaCheck } = this.#core
     if (this.#departure || ended || stateLost || bruteForce.passing !== undefined) return true
-    return this.consistency.due || this.#temporary.due || schemaCheck.reloading || this.#batching.hasUnparsed
+    return this.consistency.due || this.#temporary.due || schemaCheck.reloading
   }
 
   async #handleRequest(first: ClientFrame): Promise<void> {
@@ -236,13 +236,10 @@ class ClientSession implements Session, FastPathHost {
     if (core.aborting && !core.hasLostImplicit) await core.aborted()
     core.beginRequest()
     const seemsOpen = core.state === 'explicit' || core.work.pendingConflict !== undefined
-    const onFastPath = this.#batching.hasUnparsed ? undefined : this.#fastPath.runQueued(first)
+    const onFastPath = this.#fastPath.runQueued(first)
     if (onFastPath) return onFastPath
     if (await this.#batching.batch(first)) core.ready()
-    else {
-      if (this.#batching.hasUnparsed) await this.#batching.parseUnnamed(first)
-      await this.#dispatch(first)
-    }
+    else await this.#dispatch(first)
     // Drivers ignore the errors of their clean-up, and would then take the tag ROLLBACK of a COMMIT for a success.
     if (seemsOpen && core.state === 'failed' && core.work.abortedBy && isCleanUp(core, first))
       core.work.pendingConflict = core.work.abortedBy

@@ -13,6 +13,8 @@ const oids = { int4div: 154, currentSetting: 2077, setConfig: 2078 }
 
 const idleTimeoutMs = 400
 
+const increment = 'update @.t set v = v + 1 where id = $1 returning v'
+
 const simple = (driver: Driver): Dialogue<unknown> => driver.send([query(driver.sql())])
 
 const openPortal = (driver: Driver, portal: string): Message[] => {
@@ -30,8 +32,20 @@ export const styles: Readonly<Record<string, (driver: Driver) => Dialogue<unknow
     const { features, pick, session } = driver
     const write: Statement = features.has('ddl')
       ? ['update @.shape set a = $1 where id = 1 returning *', pick('16777217', '007', '1.5')]
-      : ['update @.t set v = v + 1 where id = $1 returning v', session * 100 + 1]
+      : [increment, session * 100 + 1]
     for (let left = driver.status === 'I' ? 7 : 1; left > 0; left--) yield* driver.send([...driver.call(write), sync])
+  },
+  // With libpq, the unnamed statement can run again until another Parse or a Query replaces it.
+  *rebind(driver) {
+    const { pick, session } = driver
+    const run: Message[] = [
+      ['B', '', '', [session * 100 + 1]],
+      ['E', '', 0],
+    ]
+    for (let left = driver.status === 'I' ? pick(1, 7) : 1; left > 0; left--)
+      if ((yield* driver.send([['P', '', increment], ...run, sync])).some(isError)) return
+    yield* driver.send([...pick<Message[]>([], [['D', 'S', '']], [['C', 'S', '']], [['P', '', 'selec']]), sync])
+    yield* driver.send([...run, ...(driver.random.chance(0.5) ? driver.call() : []), sync])
   },
   // JDBC, pgx and Npgsql
   batch: (driver) => driver.send([...driver.several(() => driver.call()).flat(), sync]),

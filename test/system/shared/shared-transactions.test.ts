@@ -242,6 +242,18 @@ test('an unnamed statement is parsed again each time', () =>
     assert.deepEqual([first.a, second.a, second.b, second.at > first.at], [7, '007', 3, true])
   }))
 
+test('a request does not wait for the table of a batched statement that preceded it', () =>
+  batched(async (client) => {
+    await client.query('insert into typed (id) values ($1)', [1])
+    await withClient(cluster.urlOf(1), async (holder) => {
+      // If the request waits, the holder loses its session.
+      await holder.query(`set idle_in_transaction_session_timeout = '20s'; begin; lock table typed`)
+      await client.query({ name: 'unrelated', text: 'select 1' })
+      await holder.query('commit')
+    })
+    assert.equal(await bindAgain(client, ['2']), 'INSERT 0 1')
+  }))
+
 test('a prepared statement keeps its parameter types and its columns across DDL', () =>
   batched(async (client, warm) => {
     const keyed = { name: 'keyed', text: 'insert into typed (id, a) values ($1, $2) returning id' }

@@ -264,8 +264,8 @@ export class BatchTransaction {
       prepared.bind(sql, noTypes, noParameters, batch)
       pipeline.execute(recipient)
     }
-    // Parsing a copy takes the table locks before the parameters are checked.
     const scope = `${this.#core.options.catalogState()} ${this.#settings.fingerprint}`
+    // Parsing a copy takes the table locks before the parameters are checked.
     const needsCopy = ({ sql, types, description }: BatchedStatement): boolean =>
       description !== undefined && !prepared.has(sql, types, scope)
     this.#isLikeAlone = this.#members.length === 1 && !this.#members.some(needsCopy)

@@ -7,16 +7,14 @@
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import type { Position } from '../../../core/ids.ts'
 import type { NodeAddress } from '../../../login/node-login.ts'
-import { readParse, sync } from '../../../wire/pgwire/messages.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { errorFrame } from '../protocol/errors.ts'
 import { batchTypes } from '../protocol/batch.ts'
-import { hiddenRoundTrip } from '../backend/channel.ts'
 import type { Core } from '../core.ts'
 import type { WriteStatement } from '../../statement/contract.ts'
 import type { Consistency } from '../transaction/consistency.ts'
 import type { Settings } from '../backend/settings-cache.ts'
-import { isEncodable, reclassify } from '../protocol/decode-sql.ts'
+import { dependsOnSettings, isEncodable, reclassify } from '../protocol/decode-sql.ts'
 import { describePrepared } from './description.ts'
 import type { BatchQueues, BatchedResult } from './queue.ts'
 import { batchedStatementFromExtended, batchedStatementFromQuery, type BatchedStatement } from './member.ts'
@@ -54,8 +52,6 @@ export class SessionBatching {
   readonly #consistency: Consistency
   readonly #forwarded: boolean
   readonly #batching: BatchingServices | undefined
-  /** The Parse message of the client's unnamed statement, if the client's own backend has not received it yet. */
-  #unparsed: Buffer | undefined
 
   /** @param forwarded true if the client is another node. Its statements are either batched or rejected */
   constructor(core: Core, consistency: Consistency, forwarded: boolean, batching: BatchingServices | undefined) {
@@ -95,32 +91,15 @@ export class SessionBatching {
   async batch(first: ClientFrame): Promise<boolean> {
     if (first.type !== type.bind && first.type !== type.parse) return false
     const member = batchedStatementFromExtended(this.#core, first)
+    // A deferred Parse could run under other settings.
+    if (member && first.type === type.parse && !this.#forwarded && dependsOnSettings(member.sql)) return false
     if (member === undefined || !this.#mayBatch(member.statement) || !(await this.#join(member))) {
       if (this.#forwarded) this.#core.request.failure = runsAlone()
       return false
     }
     for (let i = 0; i < member.more; i++) this.#core.input.take()
-    if (first.type === type.parse) {
-      this.#core.names.parsedElsewhere('', member.statement, member.types)
-      this.#unparsed = Buffer.from(first.bytes)
-    }
+    if (first.type === type.parse) this.#core.names.deferParse(Buffer.from(first.bytes), member.statement, member.types)
     return true
-  }
-
-  /** True if {@link parseUnnamed} has work to do. */
-  get hasUnparsed(): boolean {
-    return this.#unparsed !== undefined
-  }
-
-  /** Parses the client's unnamed statement on its own backend, before a request that may use it. @throws BackendLost */
-  async parseUnnamed(first: ClientFrame): Promise<void> {
-    const parse = this.#unparsed
-    if (parse === undefined) return
-    this.#unparsed = undefined
-    // Both messages replace the unnamed statement.
-    if (first.type === type.query || (first.type === type.parse && readParse(first.bytes).name === '')) return
-    this.#core.names.unnamedLive = true
-    await this.#core.raw([parse, sync], hiddenRoundTrip)
   }
 
   #mayBatch(statement: WriteStatement): boolean {
@@ -155,7 +134,7 @@ export class SessionBatching {
     recordStatement(core, member.statement)
     if (member.preparedAs !== undefined) {
       // The backend's unnamed statement may be older than the client's.
-      if (member.preparedAs === '' && this.hasUnparsed) return false
+      if (member.preparedAs === '' && core.names.deferredParse) return false
       member.description =
         core.names.description(member.preparedAs) ?? (await describePrepared(core, member.preparedAs))
       if (member.description === undefined) return false

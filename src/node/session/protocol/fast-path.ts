@@ -158,12 +158,16 @@ export class FastPath implements RoundTripListener {
       const end = callEnd(request, at)
       if (end === 0) return false
       name = calledName(request, at)
+      if (name === '' && !parsed && core.names.deferredParse) return false
       const plan = this.#planOf(parsed && name === '' ? parsed.statement : core.names.statement(name))
       if (plan === undefined) return false
       plans.push(plan)
       at = end
     }
-    if (parsed) core.names.parsing('', parsed.statement, parsed.types)
+    if (parsed) {
+      core.names.parsing('', parsed.statement, parsed.types)
+      core.names.deferredParse = undefined
+    }
     // In a transaction block, the portal survives the Sync.
     if (core.state === 'explicit') core.names.bind('', core.names.statement(name))
     this.#send(request, plans, parsed ? this.#optionsForParse(parsed.statement) : this.#options)

@@ -71,6 +71,11 @@ export class StatementNames {
   unnamedLive = false
   /** True if the client has bound the unnamed portal in this transaction, even to a statement that is unknown here. */
   hasUnnamedPortal = false
+  /**
+   * The Parse of the client's unnamed statement, if only a batch has run it. Parse waits for table locks, so the client's
+   * own backend receives it only when the client uses that statement again.
+   */
+  deferredParse: Buffer | undefined
 
   /** Records a Parse that is about to be sent. */
   parsing(name: string, statement: ClassifiedStatement, types: Buffer): void {
@@ -82,15 +87,13 @@ export class StatementNames {
     if (name === '') this.unnamedLive = true
   }
 
-  /**
-   * Records a statement for which the client has received ParseComplete, although its own backend has not parsed it
-   * yet.
-   */
-  parsedElsewhere(name: string, statement: ClassifiedStatement, types: Buffer): void {
-    this.parsing(name, statement, types)
-    this.parsed(name, statement)
-    this.#overlay.delete(name)
-    if (name === '') this.unnamedLive = false
+  /** Records an unnamed statement for which the client has received a ParseComplete from a batch. */
+  deferParse(message: Buffer, statement: ClassifiedStatement, types: Buffer): void {
+    this.parsing('', statement, types)
+    this.parsed('', statement)
+    this.#overlay.delete('')
+    this.unnamedLive = false
+    this.deferredParse = message
   }
 
   /** Records a ParseComplete. */
@@ -163,6 +166,7 @@ export class StatementNames {
   /** Records a Query, which destroys the unnamed statement. */
   queried(): void {
     this.unnamedLive = false
+    this.deferredParse = undefined
     this.#statements.delete('')
   }
 

@@ -87,6 +87,8 @@ class BatchRequest extends Execution {
   #sent = false
   readonly #reader: BatchReader
   #attempts = 0
+  /** Whether the batch has first used the unnamed statement of an earlier request, or replaced it. */
+  #unnamed: 'used' | 'replaced' | undefined
   /** Set if the capture call may have been sent with the last segment. */
   #commit: Commit | undefined
 
@@ -194,6 +196,7 @@ class BatchRequest extends Execution {
       case type.close: {
         const { kind, name } = readTarget(bytes)
         segment.usesPortal ||= kind === 'P'
+        if (kind === 'S' && name === '') this.#replaceUnnamed()
         segment.push(bytes, { kind: 'close', name: kind === 'S' ? name : undefined })
         return undefined
       }
@@ -222,6 +225,7 @@ class BatchRequest extends Execution {
     const prepared = core.names.statement(statement)
     const declined = core.placement.declines([prepared])
     if (declined) return this.refuse(declined)
+    if (statement === '') this.#useUnnamed()
     for (const hook of core.hooks.onBind) hook(bytes)
     const isFirst = core.state === 'idle' && core.implicit.block === 'none' && !core.implicit.hasPortal
     this.#analyzes(prepared, 'bind')
@@ -248,12 +252,28 @@ class BatchRequest extends Execution {
       const described = this.core.names.statement(name)
       const declined = this.core.placement.declines([described])
       if (declined) return this.refuse(declined)
+      if (name === '') this.#useUnnamed()
       this.#analyzes(described)
     }
     segment.usesPortal ||= kind === 'P'
     segment.push(bytes, { kind: 'describe' })
     if (known && kind === 'P' && name === '') segment.knownResponses = [...known, noData]
     return undefined
+  }
+
+  /** Ensures that the backend has the client's unnamed statement before the next message. */
+  #useUnnamed(): void {
+    const { names } = this.core
+    this.#unnamed ??= 'used'
+    if (names.deferredParse === undefined || this.#segment.replacesUnnamed) return
+    names.unnamedLive = true
+    this.#segment.push(names.deferredParse, { kind: 'parse', name: '', statement: names.statement(''), isHidden: true })
+  }
+
+  #replaceUnnamed(): void {
+    // A retry would bind the new statement in place of the earlier one.
+    if (this.#unnamed === 'used') this.#neverRepeat()
+    this.#unnamed = 'replaced'
   }
 
   /** Records that the server will analyze or plan the statement, which may take the snapshot and run user code. */
@@ -281,6 +301,7 @@ class BatchRequest extends Execution {
     if (refused?.kind === 'refuse') return this.#refuseParse(refused.error)
     const parsed = (statement: ClassifiedStatement, sent: string): undefined => {
       const kept = withParameterTypes(statement.kind === 'begin' ? { ...statement, text: sent } : statement, types)
+      if (name === '') this.#replaceUnnamed()
       core.names.parsing(name, kept, types)
       this.#analyzes(kept)
       const message =

@@ -23,7 +23,7 @@ interface Sent extends Notices {
   readonly isHidden?: boolean
   /** The prepared statement that it creates or closes. */
   readonly name?: string | undefined
-  readonly statement?: ClassifiedStatement
+  readonly statement?: ClassifiedStatement | undefined
   readonly plan?: Plan
 }
 
@@ -58,6 +58,8 @@ export class Segment {
   /** The Bind of a statement that cannot run in a transaction block, if the segment has no other portal and can repeat it. */
   repeatableBind: Buffer | undefined
   mayChangeSettings = false
+  /** True if the segment parses or closes the unnamed statement. */
+  replacesUnnamed = false
   #tracking: ReturnType<typeof trackingOf>
   /** The plans that the segment executes. */
   readonly runs: Plan[] = []
@@ -102,6 +104,7 @@ export class Segment {
     this.knownResponses = undefined
     this.bytes += bytes.length
     this.#protocol.send(sent)
+    this.replacesUnnamed ||= sent.name === ''
     if (sent.kind !== 'describe') this.repeatableBind = undefined
     if (last && last.buffer === bytes.buffer && last.byteOffset + last.length === bytes.byteOffset) {
       this.#slices[this.#slices.length - 1] = Buffer.from(last.buffer, last.byteOffset, last.length + bytes.length)
@@ -138,6 +141,8 @@ export class Segment {
       this.#protocol.receive(kind)
       if (shown && sent?.notice) core.out.push(sent.notice)
       if (shown && sent?.ineffective && core.state === 'implicit') core.out.push(noBlockNotice(sent.ineffective))
+      // A client's Parse destroys the unnamed statement even if it fails.
+      if (sent?.name === '' && !(sent.isHidden && kind === backendType.error)) core.names.deferredParse = undefined
       if (sent === undefined || kind === backendType.error) return undefined
       this.#completed(core, sent, shown)
       if (sent.isHidden) return nothing
