@@ -118,8 +118,10 @@ export interface Submission {
   readonly keepsState?: true | undefined
   /** Set if a pool could not learn of the commit after a failure (ADR 29). The node then rejects any change. */
   readonly isUncounted?: boolean | undefined
-  /** Runs a step in the transaction, and returns whether it succeeded. Absent if the backend is paused inside its COMMIT. */
+  /** Runs a step in the transaction, and returns whether it succeeded. Absent for the node's own transactions. */
   readonly runStep?: ((step: SerializableStep) => Promise<boolean>) | undefined
+  /** Set if the backend is paused inside its COMMIT. It can then run only the step `probe`. */
+  readonly isPaused?: boolean | undefined
   readonly participant: Participant
   /** The login role. Absent for the node's own transactions. */
   readonly user?: string

@@ -65,6 +65,38 @@ describe('a SERIALIZABLE transaction with an outdated read', { skip: needsCluste
     await assertAllEqual(stopping)
   })
 
+  test('a COMMIT that pauses fails only if a SERIALIZABLE transaction has outdated its read', async () => {
+    const [pivot, other] = [await open(), await open()]
+    await other.query(`create table booked (n int);
+      create function book() returns trigger language plpgsql as 'begin insert into report values (1); return null; end';
+      create constraint trigger book after insert on booked initially deferred for each row execute function book()`)
+    const blocks = [
+      (sql: string) => `${begin}; do $$ begin ${sql}; end $$; insert into booked values (1); commit`,
+      (sql: string) =>
+        `${begin}; close all; do $$ begin ${sql}; end $$; declare c cursor with hold for select 1; commit`,
+      (sql: string) => `do $$ begin commit; set transaction isolation level serializable; ${sql}; commit; end $$`,
+    ]
+    const work = `insert into target select count(*) from source; perform pg_advisory_xact_lock(5)`
+    for (const block of blocks) {
+      for (const [concurrent, expected] of [
+        ['insert into report values (1)', 'ok'],
+        ['insert into source select count(*) from target', '40001'],
+      ] as const) {
+        await other.query('select pg_advisory_lock(5)')
+        const outcome = outcomeOf(pivot.query(block(work)))
+        await until('the pivot has read', () =>
+          value(other, `select count(*) > 0 from pg_locks where not granted and objid = 5`),
+        )
+        await other.query('insert into source values (1)')
+        await other.query(block(concurrent))
+        await other.query('select pg_advisory_unlock(5)')
+        assert.equal(await outcome, expected, block(concurrent))
+        await pivot.query('rollback')
+      }
+    }
+    await other.query('delete from report')
+  })
+
   for (const [sql, afterwards] of [
     [`set app.kept = 'yes'`, `select current_setting('app.kept') = 'yes'`],
     ['set local role clerk', 'select current_user = session_user'],

@@ -159,12 +159,11 @@ export interface DatabaseControl {
 /** A submission without its functions. The main thread adds the role and the conditions. */
 export interface SubmitRequest extends Pick<
   Submission,
-  'nonce' | 'early' | 'late' | 'locks' | 'keepsState' | 'isUncounted' | 'batch'
+  'nonce' | 'early' | 'late' | 'locks' | 'keepsState' | 'isUncounted' | 'isPaused' | 'batch'
 > {
   readonly beganMs: number
   /** The schema epoch in which `isSchemaStable` has returned true. In any other, the session must be asked again. */
   readonly stableIn: number | undefined
-  readonly canRunSteps: boolean
 }
 
 /** Number 0 is the reservation of the session's transaction, which the main thread may also add tables to. */

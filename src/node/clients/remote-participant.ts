@@ -41,7 +41,7 @@ export class RemoteParticipant implements Participant {
 
   submit(request: SubmitRequest, user: string, conditions: Submission['conditions']): Promise<Outcome> {
     const { nodeApi, control } = this.#options
-    const { nonce, early, late, locks, keepsState, isUncounted, batch, stableIn } = request
+    const { nonce, early, late, locks, keepsState, isUncounted, isPaused, batch, stableIn } = request
     this.#submissions += 1
     this.work.beganMs = request.beganMs
     return nodeApi.submit({
@@ -51,12 +51,13 @@ export class RemoteParticipant implements Participant {
       locks,
       keepsState,
       isUncounted,
+      isPaused,
       batch,
       user,
       conditions,
       participant: this,
       isSchemaStable: () => stableIn === nodeApi.schemaEpoch() || control.call('isSchemaStable'),
-      runStep: request.canRunSteps ? (step) => control.call('runStep', step) : undefined,
+      runStep: (step) => control.call('runStep', step),
     })
   }
 

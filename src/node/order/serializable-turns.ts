@@ -38,7 +38,7 @@ export interface SerializableServer {
 }
 
 export interface Candidate {
-  readonly submission: Pick<Submission, 'early' | 'keepsState' | 'participant' | 'runStep'>
+  readonly submission: Pick<Submission, 'early' | 'keepsState' | 'participant' | 'runStep' | 'isPaused'>
   readonly xid: bigint
   readonly notifies: boolean
   /** Returns false if the transaction would fail certification with the verdict `outdated`. */
@@ -108,11 +108,11 @@ export class SerializableTurns {
   }
 
   async #decide(candidate: Candidate, run: (step: SerializableStep) => Promise<boolean>): Promise<Verdict> {
-    const { early, keepsState, runStep } = candidate.submission
+    const { early, keepsState, runStep, isPaused } = candidate.submission
     if (this.#committed <= early) return 'current'
     if (runStep === undefined) return 'unknown'
     if (await this.#server.whileReading(() => run('probe'))) return 'current'
-    if (!this.#server.allowsOutdated()) return 'unknown'
+    if (isPaused || !this.#server.allowsOutdated()) return 'unknown'
     if (!candidate.isUncontested()) {
       this.#contestedUntilMs = performance.now() + contestedMs
       return 'unknown'

@@ -81,14 +81,13 @@ export class RemoteNodeApi implements SessionNodeApi {
   }
 
   submit(submission: Submission): Promise<Outcome> {
-    const { nonce, early, late, locks, keepsState, isUncounted, batch, participant } = submission
+    const { nonce, early, late, locks, keepsState, isUncounted, isPaused, batch, participant } = submission
     const epoch = this.schemaEpoch()
     const stableIn = epoch % 2 === 0 && submission.isSchemaStable?.() === true ? epoch : undefined
     const beganMs = participant.work?.beganMs ?? 0
-    const canRunSteps = submission.runStep !== undefined
     this.#submission = submission
     this.#submissions += 1
-    const request = { nonce, early, late, locks, keepsState, isUncounted, batch, beganMs, stableIn, canRunSteps }
+    const request = { nonce, early, late, locks, keepsState, isUncounted, isPaused, batch, beganMs, stableIn }
     return this.#service.call('submit', request)
   }
 

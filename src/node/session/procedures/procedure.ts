@@ -294,7 +294,12 @@ class Procedure implements Committer, RunningProcedure {
     core.follow('submitted')
     const isSchemaStable = (): boolean | Promise<boolean> => core.schemaCheck.confirm(core.work)
     const nextSince = core.options.nodeApi.walPassed()
-    const outcome = await submit(core, { nonce, early, late, locks, isSchemaStable })
+    const runStep = (): Promise<boolean> => {
+      // Other SERIALIZABLE transactions wait for the probe, so it must not depend on the client.
+      core.channel.overrideBackPressure(true)
+      return paused.probe(this.#over.promise)
+    }
+    const outcome = await submit(core, { nonce, early, late, locks, isSchemaStable, runStep, isPaused: true })
     const commit = this.#commit
     this.#submitted = undefined
     this.#commit = undefined

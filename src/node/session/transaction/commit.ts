@@ -202,7 +202,8 @@ export class Commit implements Committer {
       early: this.#early(work),
       late: this.#late,
       isSchemaStable: () => this.#core.schemaCheck.confirm(work),
-      ...(this.#paused ? {} : { runStep: (step: SerializableStep) => this.#runStep(step) }),
+      runStep: (step) => this.#runStep(step),
+      isPaused: this.#paused !== undefined,
       ...(work.sessionState ? { keepsState: true as const } : {}),
       ...(this.#locks === undefined ? {} : { locks: this.#locks }),
     })
@@ -211,6 +212,7 @@ export class Commit implements Committer {
   async #runStep(step: SerializableStep): Promise<boolean> {
     const core = this.#core
     if (this.#ended !== undefined) return false
+    if (this.#paused) return this.#paused.probe()
     if (step === 'prepare') {
       await (this.#ended = this.#prepare())
       return this.#isPrepared

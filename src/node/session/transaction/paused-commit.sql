@@ -177,9 +177,12 @@ END $$;
 CREATE OR REPLACE FUNCTION allwrite.await_agent(step text) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 AS $$
 BEGIN
-  IF NOT allwrite.ask_agent('commit ' || step) THEN
-    RAISE EXCEPTION 'the agent has rolled back the transaction' USING ERRCODE = '40000';
+  IF allwrite.ask_agent('commit ' || step) THEN RETURN; END IF;
+  -- The agent also declines at first if it needs the server's verdict (ADR 95).
+  IF starts_with(step, 'captured ') AND current_setting('transaction_isolation') = 'serializable' THEN
+    IF allwrite.ask_agent('commit probed ' || allwrite.has_current_reads()::text) THEN RETURN; END IF;
   END IF;
+  RAISE EXCEPTION 'the agent has rolled back the transaction' USING ERRCODE = '40000';
 END $$;
 
 -- Captures the transaction inside its COMMIT, and returns when it may commit. No user code may run afterwards.

@@ -55,6 +55,8 @@ export class PausedCommit {
   readonly #core: Core
   readonly #captured = deferred<PausedCapture>()
   readonly #permission = deferred<boolean>()
+  readonly #probeRequested = deferred<false>()
+  readonly #probed = deferred<boolean>()
   #answer: Promise<RoundTripResult> | undefined
   #late: Position | undefined
   #isUnwritten = false
@@ -95,10 +97,14 @@ export class PausedCommit {
   }
 
   /** Handles an upcall. Resolves to true if the backend may continue. */
-  async step([step, place, count, ...value]: readonly string[]): Promise<boolean> {
+  async step([step, ...words]: readonly string[]): Promise<boolean> {
     if (step === 'unwritten') this.#isUnwritten = true
     else if (step === 'ending') this.#late = await sampleLate(this.#core.options.nodeApi)
-    else {
+    else if (step === 'probed') {
+      this.#probed.resolve(words[0] === 'true')
+      return this.#permission.promise
+    } else {
+      const [place, count, ...value] = words
       assert(this.#late !== undefined, 'the late position is sampled before the capture')
       const counted = count === '-' ? undefined : count
       this.#captured.resolve({
@@ -108,7 +114,7 @@ export class PausedCommit {
         count: counted,
         value: value.join(' '),
       })
-      return this.#permission.promise
+      return Promise.race([this.#permission.promise, this.#probeRequested.promise])
     }
     return true
   }
@@ -116,6 +122,16 @@ export class PausedCommit {
   /** Resolves when the backend has captured the transaction. */
   get captured(): Promise<PausedCapture> {
     return this.#captured.promise
+  }
+
+  /**
+   * Runs `allwrite.has_current_reads()` in a captured SERIALIZABLE transaction.
+   * @param ended settles when the statement has ended. The result is then false
+   */
+  probe(ended: Promise<unknown> | undefined = this.#answer): Promise<boolean> {
+    assert(ended, 'only a COMMIT that was sent is probed')
+    this.#probeRequested.resolve(false)
+    return Promise.race([this.#probed.promise, ended.then(() => false)])
   }
 
   /** Lets the COMMIT commit or fail, if it has paused or does so later. Only the first call has an effect. */
