@@ -25,7 +25,7 @@ export interface SessionHandle {
   readonly input: Pick<ClientInput, 'left'>
   readonly out: Pick<BufferedOutput, 'push' | 'flush'>
   readonly channel: Pick<Channel, 'undefer'>
-  readonly request: Pick<Request, 'hasDdl' | 'lastTransaction' | 'onCancel' | 'waitsFor'>
+  readonly request: Pick<Request, 'hasDdl' | 'hasSkippedCommand' | 'lastTransaction' | 'onCancel' | 'waitsFor'>
   call(name: string, args: readonly string[]): Promise<RoundTripResult>
   show(name: string): Promise<RoundTripResult>
   runHidden(sql: string): Promise<RoundTripResult>

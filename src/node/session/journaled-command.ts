@@ -18,6 +18,8 @@ import { awaitUnlessCancelled, errorOf, commitErrorOrRetry } from './transaction
 import type { BuildResult } from './session-options.ts'
 import type { ConcurrentRequest, DatabaseRequest } from '../statement/contract.ts'
 
+const duplicateTable = '42P07'
+
 export interface JournaledCommand {
   readonly tag: string
   readonly request: ConcurrentRequest | DatabaseRequest
@@ -89,12 +91,15 @@ export async function respond(
   for (const notice of notices) session.out.push(noticeResponse({ severity: 'NOTICE', ...notice }))
   if (result.left !== undefined) await dropLeft(session, result.left)
   if (result.error) return result.error
+  session.request.hasSkippedCommand =
+    result.isSkipped ?? result.notices.some(({ sqlState }) => sqlState === duplicateTable)
   session.out.push(commandComplete(tag))
   session.channel.undefer()
   return undefined
 }
 
 const skipped = (message: string): BuildResult => ({
+  isSkipped: true,
   notices: message === '' ? [] : [{ message, sqlState: '00000' }],
 })
 

@@ -36,6 +36,8 @@ export class Request {
   /** True if a Query or FunctionCall has interrupted the batch. That message continues the request. */
   isInterrupted = false
   hasDdl = false
+  /** True if its latest concurrent index command had nothing to do concurrently, for example because of IF NOT EXISTS. */
+  hasSkippedCommand = false
   /** True if the request is being retried after a conflict. */
   isRetry = false
   /** Its last transaction that has ended. */

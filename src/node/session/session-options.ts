@@ -44,6 +44,8 @@ export interface Handover {
 
 /** The result of an index or database command on this node. */
 export interface BuildResult {
+  /** Set if the command did not need to be journaled. */
+  readonly isSkipped?: true
   readonly notices: readonly { readonly message: string; readonly sqlState: string }[]
   readonly error?: AllwriteError
   /** The quoted name of the invalid index that a failed build left behind. */

@@ -178,9 +178,10 @@ export const statements: Readonly<Record<string, (context: Context) => readonly 
       "$$ insert into @.log values (k, 'redefined') returning id $$",
   ],
   // Unlike PostgreSQL's, the cluster's concurrent build leaves no snapshot to the rest of its batch (docs/sql-reference.md).
-  concurrently: ({ setsIsolation }) => [
-    setsIsolation ? 'select count(*) from @.shape' : 'create index concurrently if not exists ib on @.shape (a)',
-  ],
+  concurrently: ({ setsIsolation }) =>
+    setsIsolation
+      ? ['select count(*) from @.shape']
+      : ['create index concurrently if not exists ib on @.shape (a)', 'drop index concurrently if exists @.missing'],
   maintenance: () => ['vacuum (truncate off) @.log', 'analyze @.log'],
   generated: ({ pick, key }) => [
     ['insert into @.numbered (k) values ($1) returning id', key],

@@ -353,7 +353,9 @@ class BatchRequest extends Execution {
     this.#bytes = bytes
     if (!plan.repeatable) this.#neverRepeat()
     const executed = (stop: Step): Step => {
-      if (!stop) core.step({ kind: 'executed', plan })
+      // A command that has not committed internally commits at its end.
+      const hasEnded = plan.kind === 'outside' && core.request.hasSkippedCommand
+      if (!stop) core.step(hasEnded ? { kind: 'end' } : { kind: 'executed', plan })
       return stop
     }
     const step = this.execute(plan)
