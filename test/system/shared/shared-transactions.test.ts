@@ -242,6 +242,14 @@ test('an unnamed statement is parsed again each time', () =>
     assert.deepEqual([first.a, second.a, second.b, second.at > first.at], [7, '007', 3, true])
   }))
 
+test('an unnamed statement that is bound again keeps its parameter types across DDL', () =>
+  batched(async (client) => {
+    await client.query('insert into typed (id, a) values ($1, $2)', [1, 1])
+    await ask('alter table typed alter a type text')
+    await bindAgain(client, ['2', '007'])
+    assert.deepEqual((await ask('select a from typed where id = 2')).rows, [{ a: '7' }])
+  }))
+
 test('a request does not wait for the table of a batched statement that preceded it', () =>
   batched(async (client) => {
     await client.query('insert into typed (id) values ($1)', [1])

@@ -22,6 +22,9 @@ export const lockMs = 10
 /** Describe locks the statement's tables, which the client's Bind would do only after it has checked its parameters. */
 const limitWait = agentStatementMessages(`SELECT pg_catalog.set_config('lock_timeout', '${lockMs}', true)`)
 
+/** Returns the types in a ParameterDescription, encoded as in a Parse message. */
+export const parametersOf = (message: Buffer): Buffer => Buffer.from(message.subarray(headerBytes))
+
 /** Returns the names and types of the columns in a RowDescription. */
 export function columnsOf(message: Buffer): string {
   let columns = ''
@@ -44,7 +47,7 @@ export async function describePrepared(core: Core, name: string): Promise<Statem
   const { error } = await core.raw([...limitWait, describe('S', name, 'latin1'), sync], {
     ...hiddenRoundTrip,
     sink(kind, buffer, start, end) {
-      if (kind === backendType.parameters) parameters = Buffer.from(buffer.subarray(start + headerBytes, end))
+      if (kind === backendType.parameters) parameters = parametersOf(buffer.subarray(start, end))
       else if (kind === backendType.description) columns = columnsOf(buffer.subarray(start, end))
     },
   })

@@ -16,7 +16,7 @@ import type { ClassifiedStatement, WriteStatement } from '../../statement/contra
 import { announceCommit, reportCommit } from '../protocol/pool-reports.ts'
 import { decodeAndClassify } from '../protocol/decode-sql.ts'
 import type { StatementDescription } from '../protocol/names.ts'
-import { columnsOf } from './description.ts'
+import { columnsOf, parametersOf } from './description.ts'
 
 /**
  * The largest response of a batched statement, in bytes, since it is buffered until the commit. A statement with a
@@ -47,7 +47,11 @@ export class BatchedStatement {
   readonly more: number
   readonly #declaredTypes: Buffer
   readonly #simple: boolean
-  readonly #parses: boolean
+  /** True if the request parses the unnamed statement, which the client may use again. */
+  readonly parses: boolean
+  /** The parameter types that the server has chosen for that statement. */
+  inferredTypes: Buffer | undefined
+  #skipsDescription = false
   #hasOtherColumns = false
   #answer: Buffer[] = []
   #bytes = 0
@@ -65,7 +69,7 @@ export class BatchedStatement {
     this.describes = parts.describes
     this.more = parts.more
     this.#simple = parts.simple
-    this.#parses = parts.parses
+    this.parses = parts.parses
   }
 
   /** The parameter types, encoded as in a Parse message. */
@@ -80,14 +84,22 @@ export class BatchedStatement {
 
   /** Resets the response before each attempt. */
   begin(): void {
-    this.#answer = this.#parses ? [parseComplete] : []
+    this.#answer = this.parses ? [parseComplete] : []
     this.#bytes = 0
     this.#count = undefined
-    this.#hasOtherColumns = false
+    this.#hasOtherColumns = this.#skipsDescription = false
   }
 
   /** Adds a backend message, or part of one, to the response. */
   take(kind: number, buffer: Buffer, start: number, end: number): void {
+    // The descriptions before BindComplete respond to the agent's Describe.
+    if (kind === backendType.parameters) this.inferredTypes = parametersOf(buffer.subarray(start, end))
+    if (kind === backendType.parameters || kind === bindComplete) this.#skipsDescription = kind !== bindComplete
+    if (
+      this.#skipsDescription &&
+      (kind === backendType.parameters || kind === backendType.description || kind === noData)
+    )
+      return
     // The response to a Query has no BindComplete or NoData.
     if (this.#simple && (kind === bindComplete || kind === noData)) return
     if (kind === backendType.description && this.checksColumns) {

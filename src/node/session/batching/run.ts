@@ -21,7 +21,7 @@ import {
   textParameters,
 } from '../../../wire/pgwire/batches.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
-import { close, parse } from '../../../wire/pgwire/messages.ts'
+import { close, describe, parse } from '../../../wire/pgwire/messages.ts'
 import { captureWithRowLocks, exchangePrepared, FirstColumns, pushCapture } from '../transaction/capture-call.ts'
 import { watchClassification } from '../transaction/classification-watch.ts'
 import type { RoundTripResult } from '../backend/channel.ts'
@@ -56,6 +56,7 @@ const textType = Buffer.from([0, 1, 0, 0, 0, 25])
 /** The temporary statement name for SQL that the client has not prepared under a name. */
 const passing = 'allwrite'
 const closePassing = close('S', passing)
+const describePassing = describe('S', passing)
 
 /** Receives the response to one statement. */
 interface Recipient {
@@ -278,7 +279,13 @@ export class BatchTransaction {
         // Close it first, because a failed batch may have left it behind. Close it again immediately, because the
         // portal keeps the plan.
         const parsed = parse(passing, sql.toString('latin1'), types, 'latin1')
-        messages.push(closePassing, parsed, bindUnnamed(passing, values), closePassing)
+        messages.push(
+          closePassing,
+          parsed,
+          ...(member.parses ? [describePassing] : []),
+          bindUnnamed(passing, values),
+          closePassing,
+        )
       }
       if (describes || checksColumns) messages.push(describeUnnamed)
       pipeline.execute(member)

@@ -7,6 +7,7 @@
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import type { Position } from '../../../core/ids.ts'
 import type { NodeAddress } from '../../../login/node-login.ts'
+import { parse } from '../../../wire/pgwire/messages.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { errorFrame } from '../protocol/errors.ts'
 import { batchTypes } from '../protocol/batch.ts'
@@ -92,13 +93,16 @@ export class SessionBatching {
     if (first.type !== type.bind && first.type !== type.parse) return false
     const member = batchedStatementFromExtended(this.#core, first)
     // A deferred Parse could run under other settings.
-    if (member && first.type === type.parse && !this.#forwarded && dependsOnSettings(member.sql)) return false
+    if (member?.parses && !this.#forwarded && dependsOnSettings(member.sql)) return false
     if (member === undefined || !this.#mayBatch(member.statement) || !(await this.#join(member))) {
       if (this.#forwarded) this.#core.request.failure = runsAlone()
       return false
     }
     for (let i = 0; i < member.more; i++) this.#core.input.take()
-    if (first.type === type.parse) this.#core.names.deferParse(Buffer.from(first.bytes), member.statement, member.types)
+    if (member.parses) {
+      const { sql, statement, types, inferredTypes = types } = member
+      this.#core.names.deferParse(parse('', sql.toString('latin1'), inferredTypes, 'latin1'), statement, types)
+    }
     return true
   }
 
