@@ -19,9 +19,17 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = relation AND i.indisprimary)
 $$;
 
+-- No row has such a ctid, and no range of blocks has it as a bound.
+CREATE OR REPLACE FUNCTION allwrite.is_locator(place tid) RETURNS boolean
+LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT place >= '(16777216,0)' AND (place::text::point)[1] BETWEEN 2048 AND 65534
+$$;
+
 CREATE OR REPLACE FUNCTION allwrite.place_by_value(value anyelement) RETURNS tid
 LANGUAGE sql STABLE COST 1000 SET search_path = pg_catalog, pg_temp @setExact@ AS $$
-  SELECT format('(%s,%s)', h >> 32 & 4294967295, h & 65535)::tid FROM hashtextextended(value::text, 0) h
+  SELECT format('(%s,%s)', block + 16777216 * (block < 16777216)::int, item + 2048 * (item < 2048)::int)::tid
+    FROM hashtextextended(value::text, 0) h,
+         LATERAL (VALUES (h >> 32 & 4294967295, least(h & 65535, 65534))) part (block, item)
 $$;
 
 CREATE OR REPLACE FUNCTION allwrite.row_place(relation regclass, place tid, value anyelement) RETURNS tid
@@ -30,19 +38,32 @@ LANGUAGE sql STABLE COST 1000 SET search_path = pg_catalog, pg_temp AS $$
 $$;
 
 -- Translates locators that were returned to a client into the ctids of those rows on this server.
+-- Other values stay as they are.
 CREATE OR REPLACE FUNCTION allwrite.place_here(relation regclass, told tid[]) RETURNS tid[]
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE found tid[];
 BEGIN
-  IF NOT allwrite.is_keyless(relation) THEN RETURN told; END IF;
+  IF NOT EXISTS (SELECT FROM unnest(told) place WHERE allwrite.is_locator(place)) THEN RETURN told; END IF;
   EXECUTE format('WITH told AS (SELECT place, row_number() OVER (PARTITION BY place) AS nth FROM unnest($1) place),
       here AS (SELECT at, place, row_number() OVER (PARTITION BY place) AS nth
                  FROM (SELECT r.ctid AS at, allwrite.place_by_value(r.*) AS place FROM %s r OFFSET 0) r WHERE place = ANY ($1))
-    SELECT array_agg(here.at) FROM told JOIN here USING (place, nth)', relation) INTO found USING told;
-  RETURN coalesce(found, '{}');
+    SELECT array_agg(coalesce(here.at, place)) FROM told LEFT JOIN here USING (place, nth)', relation)
+    INTO found USING told;
+  RETURN found;
 END $$;
 
 CREATE OR REPLACE FUNCTION allwrite.place_here(relation regclass, told tid) RETURNS tid
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT (allwrite.place_here(relation, ARRAY[told]))[1]
 $$;
+
+-- Equal rows share a locator, so it has no position among the rows.
+CREATE OR REPLACE FUNCTION allwrite.range_bound(relation regclass, place tid) RETURNS tid
+LANGUAGE plpgsql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF allwrite.is_locator(place) AND allwrite.is_keyless(relation) THEN
+    RAISE EXCEPTION 'a selected ctid of table % can be compared only for equality', relation USING ERRCODE = '0A000',
+      HINT = 'Give the table a primary key, or select the value with the condition ctid > ''(0,0)''.';
+  END IF;
+  RETURN place;
+END $$;

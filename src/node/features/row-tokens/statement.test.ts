@@ -38,10 +38,10 @@ test('ctid becomes a cluster-wide row locator when returned or compared with a v
   const place = `(SELECT allwrite.row_place('"note"'::pg_catalog.regclass, "note".ctid, "note".*) AS ctid)`
   const cases = {
     'select ctid, t from note order by t': `select ${place}, t from note order by t`,
-    'delete from s.note where ctid = $1::tid returning t': `delete from s.note where ctid = allwrite.place_here('"s"."note"'::pg_catalog.regclass, $1::tid) returning t`,
-    "delete from note where ctid = '(0,1)'": `delete from note where ctid = allwrite.place_here('"note"'::pg_catalog.regclass, '(0,1)'::pg_catalog.tid)`,
-    'delete from note where ctid = any($1)': `delete from note where ctid = any(allwrite.place_here('"note"'::pg_catalog.regclass, $1::pg_catalog.tid[]))`,
-    'delete from note where ctid = any ($1::pg_catalog.tid[]) and t > 1': `delete from note where ctid = any (allwrite.place_here('"note"'::pg_catalog.regclass, $1::pg_catalog.tid[])) and t > 1`,
+    'select ctid from note order by ctid': `select ${place} from note order by "note".ctid`,
+    'delete from s.note where ctid = $1::tid returning t': `delete from s.note where ctid = (SELECT allwrite.place_here('"s"."note"'::pg_catalog.regclass, $1::pg_catalog.tid))::pg_catalog.tid::tid returning t`,
+    'delete from note where ctid not in ($1, $2) and t > 1': `delete from note where ctid <> ALL ((SELECT allwrite.place_here('"note"'::pg_catalog.regclass, ARRAY[$1, $2]::pg_catalog.tid[]))::pg_catalog.tid[]) and t > 1`,
+    'delete from note where ctid = any($1)': `delete from note where ctid = any((SELECT allwrite.place_here('"note"'::pg_catalog.regclass, ($1)::pg_catalog.tid[]))::pg_catalog.tid[])`,
   }
   for (const [sql, expected] of Object.entries(cases)) assert.equal(rewritten(sql), expected)
 })

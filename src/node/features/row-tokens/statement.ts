@@ -2,7 +2,7 @@
  * Rewrites `xmin` and `ctid` where applications use them as tokens. An application reads them with a row and uses them
  * later, to check whether the row has changed (Entity Framework) or to identify it (editors for tables without a key).
  * That works on a single server. In a cluster, the later statement may run on another node, where the same row has a
- * different `xmin` and `ctid`. This used to lose updates and delete the wrong rows. If a statement returns these
+ * different `xmin` and `ctid`. That would lose updates and delete the wrong rows. If a statement returns these
  * columns or compares them with a value, it therefore gets values that are derived from the row's contents and are the
  * same on all nodes (schema.sql).
  *
@@ -25,6 +25,7 @@ import {
   type Token,
   type Tree,
 } from '../../feature-api.ts'
+import { isEquality, translateOperand, type Replacement } from './ctid-operand.ts'
 
 type System = Pick<CatalogFacts, 'isSystemRelation'>
 
@@ -43,23 +44,25 @@ const nowhere: Scope = { rows: new Map(), only: undefined, named: new Set() }
 /** The consumer of a query's output: the client, an enclosing query, or a condition. */
 type Reader = 'client' | 'query' | 'condition'
 
-interface Edit {
-  readonly column: 'xmin' | 'ctid'
-  readonly start: number
-  readonly end: number
-  readonly text: string
+interface Edit extends Replacement {
+  /** If set, the edit is omitted when the statement needs this column's local values. */
+  readonly column?: 'xmin' | 'ctid'
 }
 
 const queries = new Set(['SelectStmt', 'InsertStmt', 'UpdateStmt', 'DeleteStmt'])
+const wrappers = new Set(['PrepareStmt', 'DeclareCursorStmt'])
 
 /** A quick check whether {@link withRowTokens} might change this SQL string. */
 export const mayUseRowTokens = (sql: string): boolean => /xmin|ctid/i.test(sql)
 
 /** Returns the statement rewritten to use cluster-wide tokens, or undefined if it uses no tokens. */
-export function withRowTokens({ type, body, source }: ParsedStatement, system: System): string | undefined {
+export function withRowTokens(piece: ParsedStatement, system: System): string | undefined {
+  const { source } = piece
+  const { type, body } = wrappers.has(piece.type) ? unwrap(piece.body['query']) : piece
   if (!queries.has(type) || !mayUseRowTokens(source)) return undefined
   const reading = new Reading(source, system)
-  reading.query(type, body, nowhere, 'client')
+  // A cursor stays on its server, so its ctids need no locators, each of which costs a scan.
+  reading.query(type, body, nowhere, piece.type === 'DeclareCursorStmt' ? 'query' : 'client')
   return reading.text
 }
 
@@ -78,7 +81,7 @@ class Reading {
   }
 
   get text(): string | undefined {
-    const edits = this.#edits.filter(({ column }) => !this.#own.has(column)).toSorted((a, b) => a.start - b.start)
+    const edits = this.#edits.filter(({ column }) => !this.#own.has(column ?? '')).toSorted((a, b) => a.start - b.start)
     if (edits.length === 0) return undefined
     const utf8 = Buffer.from(this.#source)
     let [out, at] = ['', 0]
@@ -107,6 +110,7 @@ class Reading {
     const scope: Scope = { rows, only: own.length === 0 ? outer.only : own.length === 1 ? own[0] : undefined, named }
     const outputs = type === 'SelectStmt' ? body['targetList'] : tree(body['returningClause'])['exprs']
     for (const item of list(outputs)) this.#target(tree(tree(item)['ResTarget'])['val'], scope, reader)
+    if (reader === 'client') this.#sortByPosition(body, scope)
     for (const [field, value] of Object.entries(body)) {
       if (['relation', 'returningClause', 'sortClause'].includes(field) || value === outputs) continue
       // The two sides of a UNION.
@@ -173,35 +177,28 @@ class Reading {
 
   #comparison(body: Tree, scope: Scope): void {
     const { lexpr, rexpr } = body
-    const column = this.#columnOf(lexpr, scope)
-    const operator = names(body['name']).at(-1) ?? ''
-    if (column === undefined || !isGiven(rexpr)) {
-      this.#visit(lexpr, scope)
-      return this.#visit(rexpr, scope)
-    }
+    const [operand, value] = isGiven(lexpr) ? [rexpr, lexpr] : [lexpr, rexpr]
+    const column = this.#columnOf(operand, scope)
+    if (column === undefined || !isGiven(value)) return this.#visit([lexpr, rexpr], scope)
     const { name, row, table, start, end } = column
-    const isEquality = operator === '=' || operator === '<>'
-    if (!isEquality) this.#own.add(name)
-    else if (name === 'xmin') this.#edits.push({ column: name, start, end, text: `allwrite.row_version(${row}.*)` })
-    else if (operator === '=') this.#place(table, end)
+    if (!isEquality(body)) this.#own.add(name)
+    if (name === 'xmin')
+      return void this.#edits.push({ column: name, start, end, text: `allwrite.row_version(${row}.*)` })
+    const type = names(tree(unwrap(operand).body['typeName'])['names']).at(-1) ?? 'tid'
+    this.#edits.push(...translateOperand({ body, value, table, type }, this.#tokens))
   }
 
-  /** Rewrites the value after `ctid =` or `ctid = ANY` into the row's ctid on this server. */
-  #place(table: string, end: number): void {
-    let at = this.#tokens.findIndex((token) => token.start >= end) + 1
-    const isAny = /^any$/i.test(this.#tokens[at]?.text ?? '')
-    if (isAny) at += 2
-    const first = this.#tokens[at]
-    // A bare literal or parameter used to get its type from the column, so it now needs a cast.
-    const type = this.#tokens[at + 1]?.text === '::' ? '' : `::pg_catalog.tid${isAny ? '[]' : ''}`
-    while (this.#tokens[at + 1]?.text === '::') at += 2
-    while (/^[.[\]]$/.test(this.#tokens[at + 1]?.text ?? '')) at += this.#tokens[at + 1]?.text === '.' ? 2 : 1
-    const last = this.#tokens[at]
-    if (first === undefined || last === undefined || !/^[$']/.test(first.text)) return void this.#own.add('ctid')
-    const utf8 = Buffer.from(this.#source)
-    const value = utf8.toString('utf8', first.start, last.end)
-    const instead = `allwrite.place_here(${table}, ${value}${type})`
-    this.#edits.push({ column: 'ctid', start: first.start, end: last.end, text: instead })
+  /** Qualifies `ORDER BY ctid`, which would otherwise sort by the locator in the output column of that name. */
+  #sortByPosition(body: Tree, scope: Scope): void {
+    const isLocator = (item: unknown): boolean => {
+      const { name = 'ctid', val } = tree(tree(item)['ResTarget'])
+      return name === 'ctid' && unwrap(val).type === 'ColumnRef' && this.#columnOf(val, scope)?.name === 'ctid'
+    }
+    if (body['distinctClause'] !== undefined || !list(body['targetList']).some(isLocator)) return
+    for (const item of list(body['sortClause'])) {
+      const column = this.#columnOf(tree(tree(item)['SortBy'])['node'], scope)
+      if (column?.name === 'ctid') this.#edits.push({ ...column, column: 'ctid', text: `${column.row}.ctid` })
+    }
   }
 
   #other(reference: Tree, scope: Scope): void {
