@@ -141,8 +141,8 @@ export const mutants: readonly Mutant[] = [
   {
     name: 'a paused COMMIT ignores the refusal of the agent',
     file: 'node/session/transaction/paused-commit.sql',
-    original: "IF NOT allwrite.ask_agent('commit ' || step) THEN",
-    replacement: "IF allwrite.ask_agent('commit ' || step) IS NULL THEN",
+    original: "IF allwrite.ask_agent('commit ' || step) THEN",
+    replacement: "IF allwrite.ask_agent('commit ' || step) IS NOT NULL THEN",
     caughtBy: {
       kind: 'test',
       file: 'node/session/procedures/services.pg.test.js',
