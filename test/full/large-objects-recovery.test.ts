@@ -31,6 +31,9 @@ test('the decoder does not stream a large object page by page', { skip }, async 
     'create trigger managed before delete on film for each row execute function lo_manage(reel)',
   )
   const client = await bench.on(1)
+  // An automatic ANALYZE of the catalogs would be streamed hundreds of times.
+  await client.query('alter system set autovacuum_analyze_threshold = 2000000000')
+  await client.query('select pg_reload_conf()')
   // The slot's statistics count each time that a transaction is streamed.
   const streamings = async (): Promise<number> => {
     const { rows } = await client.query<{ count: string }>(
