@@ -71,6 +71,11 @@ const matchesOn = (url: string, columns: string) =>
       'with n as (select ctid from twin) table n',
     ]) {
       const [first, second] = await ask(read)
+      matches.push(
+        await ask('select v from twin order by ctid = $1 desc, v', first),
+        await ask('select distinct ctid = $1 from twin order by ctid = $1', first),
+        await ask(`begin; delete from twin using (select) s where ctid <> '${first}' returning v; rollback`),
+      )
       for (const condition of [
         'ctid = $1',
         '$1 = twin.ctid',
@@ -82,7 +87,8 @@ const matchesOn = (url: string, columns: string) =>
         `ctid in ($1, '${second}')`,
         'ctid not in ($1)',
         'ctid not in ($1, null)',
-        'ctid::text in ($1)',
+        "ctid::text in ($1, '', '(0,03)')",
+        "ctid::text <> '' and ctid <= '(2147483647,32767)' and ctid = $1",
         `ctid = any (array[$1, '${second}']::tid[])`,
         'ctid <> all (array[$1::tid])',
         `ctid = $1 or ctid = tid '${first}'`,

@@ -21,7 +21,7 @@ export interface CtidComparison {
   /** The table, as an expression of type regclass. */
   readonly table: string
   /** The type as which the statement compares the column. */
-  readonly type: string
+  readonly type: 'tid' | 'text'
 }
 
 /** Such a literal is no locator, and the planner needs its value. */
@@ -32,10 +32,10 @@ export const isEquality = (body: Tree): boolean => ['=', '<>'].includes(names(bo
 export function translateOperand(comparison: CtidComparison, tokens: readonly Token[]): readonly Replacement[] {
   const { body, value, table, type } = comparison
   const { kind } = body
+  const translator = type !== 'tid' ? 'place_text_here' : isEquality(body) ? 'place_here' : 'range_bound'
   // Subqueries run once instead of for each row.
-  const call = `(SELECT allwrite.${isEquality(body) ? 'place_here' : 'range_bound'}(${table}, `
-  const close = (brackets: string): string =>
-    `${type === 'tid' ? '' : `::pg_catalog.${type}${brackets}`}::pg_catalog.tid${brackets}))::pg_catalog.${type}${brackets}`
+  const call = `(SELECT allwrite.${translator}(${table}, `
+  const close = (brackets: string): string => `::pg_catalog.${type}${brackets}))::pg_catalog.${type}${brackets}`
   if (kind !== 'AEXPR_IN' && kind !== 'AEXPR_OP_ANY' && kind !== 'AEXPR_OP_ALL') {
     if (type !== 'tid' && !isEquality(body)) return []
     return leavesOf(value, tokens)
@@ -45,7 +45,7 @@ export function translateOperand(comparison: CtidComparison, tokens: readonly To
   if (!isEquality(body)) return []
   // A list is translated as a whole, because equal rows share a locator.
   const start = Number(body['location'])
-  const keyword = tokens.findIndex((token) => token.start >= start && /^(?:in|any|some|all)$/i.test(token.text))
+  const keyword = tokens.findIndex((token) => token.start >= start && /^(?:IN|ANY|SOME|ALL)$/i.test(token.text))
   const [opening, closing] = [tokens[keyword + 1]!, closingOf(tokens, keyword + 1)]
   if (kind !== 'AEXPR_IN')
     return [

@@ -23,6 +23,7 @@ $$;
 CREATE OR REPLACE FUNCTION allwrite.is_locator(place tid) RETURNS boolean
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT place >= '(16777216,0)' AND (place::text::point)[1] BETWEEN 2048 AND 65534
+     AND (place::text::point)[0] NOT IN (2147483647, 4294967294, 4294967295)
 $$;
 
 CREATE OR REPLACE FUNCTION allwrite.place_by_value(value anyelement) RETURNS tid
@@ -55,6 +56,19 @@ END $$;
 CREATE OR REPLACE FUNCTION allwrite.place_here(relation regclass, told tid) RETURNS tid
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT (allwrite.place_here(relation, ARRAY[told]))[1]
+$$;
+
+-- For comparisons with ctid::text, whose other operand may be any text. Appends the ctids of the locators.
+CREATE OR REPLACE FUNCTION allwrite.place_text_here(relation regclass, told text[]) RETURNS text[]
+LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+  SELECT told || allwrite.place_here(relation, ARRAY(
+    SELECT one::tid FROM unnest(told) one
+     WHERE CASE WHEN pg_input_is_valid(one, 'tid') THEN allwrite.is_locator(one::tid) END))::text[]
+$$;
+
+CREATE OR REPLACE FUNCTION allwrite.place_text_here(relation regclass, told text) RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT coalesce((allwrite.place_text_here(relation, ARRAY[told]))[2], told)
 $$;
 
 -- Equal rows share a locator, so it has no position among the rows.

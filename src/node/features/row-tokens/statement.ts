@@ -33,7 +33,7 @@ type System = Pick<CatalogFacts, 'isSystemRelation'>
 interface Scope {
   /** Maps a column qualifier to its table in regclass syntax, or to undefined for any other row source. */
   readonly rows: ReadonlyMap<string, string | undefined>
-  /** The row source to which unqualified columns belong, if there is only one. */
+  /** The row source to which unqualified columns belong: the only one, or the target of a write. */
   readonly only: string | undefined
   /** The names of the WITH queries. */
   readonly named: ReadonlySet<string>
@@ -107,10 +107,18 @@ class Reading {
     const from = [...list(body['fromClause']), ...list(body['usingClause'])]
     if (type !== 'SelectStmt') this.#from({ RangeVar: body['relation'] }, new Set(), add)
     for (const item of from) this.#from(item, named, add)
-    const scope: Scope = { rows, only: own.length === 0 ? outer.only : own.length === 1 ? own[0] : undefined, named }
+    const scope: Scope = {
+      rows,
+      only: own.length === 0 ? outer.only : own.length === 1 || type !== 'SelectStmt' ? own[0] : undefined,
+      named,
+    }
     const outputs = type === 'SelectStmt' ? body['targetList'] : tree(body['returningClause'])['exprs']
     for (const item of list(outputs)) this.#target(tree(tree(item)['ResTarget'])['val'], scope, reader)
     if (reader === 'client') this.#sortByPosition(body, scope)
+    for (const item of list(body['sortClause'])) {
+      const { body: key } = unwrap(tree(tree(item)['SortBy'])['node'])
+      if (this.#columnOf(key['lexpr'], scope) ?? this.#columnOf(key['rexpr'], scope)) this.#comparison(key, scope)
+    }
     for (const [field, value] of Object.entries(body)) {
       if (['relation', 'returningClause', 'sortClause'].includes(field) || value === outputs) continue
       // The two sides of a UNION.
@@ -184,7 +192,8 @@ class Reading {
     if (!isEquality(body)) this.#own.add(name)
     if (name === 'xmin')
       return void this.#edits.push({ column: name, start, end, text: `allwrite.row_version(${row}.*)` })
-    const type = names(tree(unwrap(operand).body['typeName'])['names']).at(-1) ?? 'tid'
+    const cast = names(tree(unwrap(operand).body['typeName'])['names']).at(-1)
+    const type = cast === 'text' || cast === 'varchar' ? 'text' : 'tid'
     this.#edits.push(...translateOperand({ body, value, table, type }, this.#tokens))
   }
 
