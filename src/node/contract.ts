@@ -299,3 +299,14 @@ export const becameReadOnlyError = (
     detail,
     hint: 'Leave the transaction in READ WRITE mode.',
   })
+
+export const unpreparedConflict = (whyUnprepared: string): Conflict => ({
+  table: '',
+  key: undefined,
+  winner: undefined,
+  position: undefined,
+  reason: 'certification',
+  whyUnprepared,
+})
+
+export const pausedCommitConflict = unpreparedConflict('cannot prepare a transaction inside its COMMIT')

@@ -97,6 +97,29 @@ describe('a SERIALIZABLE transaction with an outdated read', { skip: needsCluste
     await other.query('delete from report')
   })
 
+  for (const [name, reads] of [
+    ['unrelated procedures never fail each other', 0],
+    ['a procedure in a cycle fails only if it has not committed', 1],
+  ] as const) {
+    test(name, async () => {
+      const clients = [await open(), await open(), await open()]
+      for (const [i, client] of clients.entries())
+        await client.query(`drop table if exists ring${i}; create table ring${i} as select 0 as n;
+          set default_transaction_isolation = serializable; set random_page_cost = 1000`)
+      for (let round = 1; round <= 15; round++) {
+        const run = async (client: Client, i: number): Promise<void> => {
+          const outcome = await outcomeOf(
+            client.query(`do $$ begin
+            perform from ring${(i + reads) % 3}; update ring${i} set n = ${round}; commit; end $$`),
+          )
+          const hasCommitted = (await value(client, `table ring${i}`)) === round
+          assert.equal(outcome, hasCommitted || reads === 0 ? 'ok' : '40001')
+        }
+        await Promise.all(clients.map(run))
+      }
+    })
+  }
+
   for (const [sql, afterwards] of [
     [`set app.kept = 'yes'`, `select current_setting('app.kept') = 'yes'`],
     ['set local role clerk', 'select current_user = session_user'],

@@ -29,6 +29,7 @@ import type { Pending } from './pending.ts'
 import type { Candidate, RemoteCommands } from './remote-commands.ts'
 import {
   becameReadOnlyError,
+  pausedCommitConflict,
   type Conflict,
   type NodeApi,
   type Outcome,
@@ -381,6 +382,8 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const verdict = await state.turn.verdict
     if (state.lost !== undefined) return { kind: 'aborted', conflict: state.lost }
     if (verdict === 'rejected') return vanished
+    // The server could fail its COMMIT after the append, and a procedure cannot continue from there.
+    if (verdict === 'unknown' && submission.isPaused) return { kind: 'aborted', conflict: pausedCommitConflict }
     return append(submission, state, verdict === 'outdated' ? outdated() : admitted, verdict)
   }
 

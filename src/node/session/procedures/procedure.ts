@@ -24,7 +24,7 @@ import { commandComplete, Status } from '../../../wire/pgwire/messages.ts'
 import { isCancel, type ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { conflictError, errorFrame } from '../protocol/errors.ts'
 import type { RoundTripResult, RoundTripOptions } from '../backend/channel.ts'
-import { type Conflict, type Outcome } from '../../contract.ts'
+import { pausedCommitConflict, type Conflict, type Outcome } from '../../contract.ts'
 import type { Core } from '../core.ts'
 import { terminateMsMax } from '../transaction/abort.ts'
 import { askCommitted, submit } from '../transaction/commit.ts'
@@ -148,6 +148,7 @@ class Procedure implements Committer, RunningProcedure {
   #cause: Cause | undefined
   /** True if the command's last transaction has committed in the journal, whatever happened to it on this backend. */
   #isComplete = false
+  #isAppliedFromJournal = false
   #afterCommit: (() => void)[] = []
   /** Identifies the WITH HOLD cursors of a transaction whose COMMIT has run them but has not succeeded. */
   #cursorsSince: string | undefined
@@ -199,6 +200,8 @@ class Procedure implements Committer, RunningProcedure {
     if (this.#isComplete) return { kind: 'done', complete: commandComplete(this.#tag) }
     if (this.#cause && 'error' in this.#cause) return { kind: 'failed', frame: errorFrame(this.#cause.error) }
     if (this.#cause) return this.#lostTo(this.#cause.conflict)
+    // The server's error would not say that the transaction has committed.
+    if (this.#isAppliedFromJournal && error.sqlState === '40001') return this.#lostTo(pausedCommitConflict)
     if (this.#framing === 'query' && this.#number === 0 && !isCancel(error)) return { kind: 'notStarted' }
     return { kind: 'failed', frame: options.error?.(error, frame) ?? frame, fields: error }
   }
@@ -309,6 +312,7 @@ class Procedure implements Committer, RunningProcedure {
       this.#core.request.procedureCommits++
       this.#cursorsSince = undefined
       this.#isComplete = isLast
+      this.#isAppliedFromJournal = !outcome.local
       core.out.release()
       reportCommit(core, count)
     }

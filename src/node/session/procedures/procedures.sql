@@ -38,6 +38,24 @@ ALTER TABLE allwrite.procedure ADD COLUMN IF NOT EXISTS registered timestamptz N
 ALTER TABLE allwrite.procedure ADD COLUMN IF NOT EXISTS previous cid;
 REVOKE ALL ON allwrite.procedure FROM PUBLIC;
 
+-- SERIALIZABLE procedures must not depend on each other through this table. A backend therefore reaches its row only
+-- through the index, and each page has room for HOT updates.
+ALTER TABLE allwrite.procedure SET (fillfactor = 10);
+
+CREATE OR REPLACE FUNCTION allwrite.own_procedure() RETURNS allwrite.procedure
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_indexscan = on AS $$
+BEGIN
+  RETURN (SELECT p FROM allwrite.procedure p WHERE p.pid = allwrite.raw_pg_backend_pid());
+END $$;
+
+CREATE OR REPLACE FUNCTION allwrite.refire_at_commit(previous cid) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_indexscan = on AS $$
+BEGIN
+  SET CONSTRAINTS allwrite.at_commit DEFERRED;
+  UPDATE allwrite.procedure p SET previous = $1 WHERE p.pid = allwrite.raw_pg_backend_pid();
+END $$;
+REVOKE ALL ON FUNCTION allwrite.own_procedure(), allwrite.refire_at_commit(cid) FROM PUBLIC;
+
 DROP FUNCTION IF EXISTS allwrite.gate_key(text, text), allwrite.shut_gates(text, integer), allwrite.permit_commit(text, integer),
   allwrite.open_gate(text, text), allwrite.await_gate(text, text), allwrite.await_permit(text, integer),
   allwrite.make_twin(oid, text);
@@ -52,7 +70,8 @@ REVOKE ALL ON FUNCTION allwrite.tell_agent(text) FROM PUBLIC;
 -- Runs first in each transaction of an instrumented copy. It does nothing in a nested call or in a client's explicit
 -- transaction.
 CREATE OR REPLACE PROCEDURE allwrite.open_transaction()
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_indexscan = on AS $$
 DECLARE
   start pg_lsn := pg_current_wal_insert_lsn();
   opened allwrite.procedure;
@@ -87,7 +106,7 @@ END $$;
 CREATE OR REPLACE FUNCTION allwrite.commit_procedure_transaction(caller text) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-  own allwrite.procedure := (SELECT p FROM allwrite.procedure p WHERE p.pid OPERATOR(pg_catalog.=) allwrite.raw_pg_backend_pid());
+  own allwrite.procedure := allwrite.own_procedure();
 BEGIN
   PERFORM allwrite.reject_catalog_write(allwrite.unseen_writes());
   -- Restore the read-only guard for the next transaction.
@@ -119,8 +138,7 @@ BEGIN
       USING ERRCODE = '0A000', HINT = 'Put SET TRANSACTION READ ONLY immediately after a COMMIT.';
   END IF;
   IF NOT allwrite.fires_alone(NEW.previous, NEW.cmin) THEN
-    SET CONSTRAINTS allwrite.at_commit DEFERRED;
-    UPDATE allwrite.procedure AS p SET previous = NEW.cmin WHERE p.pid OPERATOR(pg_catalog.=) NEW.pid;
+    PERFORM allwrite.refire_at_commit(NEW.cmin);
     RETURN NULL;
   END IF;
   IF allwrite.must_defer_capture() THEN

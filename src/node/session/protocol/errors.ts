@@ -19,9 +19,12 @@ export const errorFrame = (error: AllwriteError, severity: 'ERROR' | 'FATAL' = '
  * @param call the target of the call that prevented a retry
  */
 export function conflictError(conflict: Conflict, committed = 0, call?: string): AllwriteError {
-  if (conflict.whyUnprepared !== undefined) return unpreparedError(conflict.whyUnprepared)
+  const cause =
+    conflict.whyUnprepared === undefined
+      ? 'concurrent update on another node'
+      : 'read/write dependencies among transactions'
   const transactions = committed === 1 ? 'transaction is' : `${committed} transactions are`
-  return new AllwriteError('conflict', 'could not serialize access due to concurrent update on another node', {
+  return new AllwriteError('conflict', `could not serialize access due to ${cause}`, {
     detail:
       conflictDetail(conflict) +
       (committed === 0 ? '' : ` The first ${transactions} committed.`) +
@@ -30,12 +33,6 @@ export function conflictError(conflict: Conflict, committed = 0, call?: string):
     about: splitTableName(conflict.table),
   })
 }
-
-const unpreparedError = (why: string): AllwriteError =>
-  new AllwriteError('conflict', 'could not serialize access due to read/write dependencies among transactions', {
-    detail: `Another transaction has changed data that this one had read, and the server ${why}.`,
-    hint: 'Retry the transaction.',
-  })
 
 /** Returns the error for a session whose prepared transaction was rolled back, which does not undo a SET. */
 export const settingsKeptError = (): AllwriteError =>
@@ -54,6 +51,8 @@ const regionHint = ({ acrossRegions, table }: Conflict): string =>
     : ''
 
 function conflictDetail(conflict: Conflict): string {
+  if (conflict.whyUnprepared !== undefined)
+    return `Another transaction has changed data that this one had read, and the server ${conflict.whyUnprepared}.`
   if (conflict.reason === 'too_old') return 'The transaction is older than the certification window.'
   const by = conflict.winner === undefined ? 'another node' : `node ${nodeName(conflict.winner)}`
   const at = conflict.position === undefined ? '' : ` at position ${conflict.position}`

@@ -27,6 +27,7 @@ import { isInReadOnlySavepoint, releaseSavepoints } from '../backend/read-only-s
 import { BackendLost, hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
 import {
   becameReadOnlyError,
+  unpreparedConflict,
   waitForLocalCommits,
   type Conflict,
   type Outcome,
@@ -652,15 +653,6 @@ export async function askCommitted({ options }: Core, xid: string): Promise<bool
     }
   }
 }
-
-const unpreparedConflict = (whyUnprepared: string): Conflict => ({
-  table: '',
-  key: undefined,
-  winner: undefined,
-  position: undefined,
-  reason: 'certification',
-  whyUnprepared,
-})
 
 const failureOf = (error: AllwriteError): Failure => ({
   kind: 'error',

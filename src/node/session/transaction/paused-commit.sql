@@ -90,7 +90,7 @@ LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp A
 BEGIN
   -- The setting exists once a procedure's last transaction has outlasted its statement in this backend.
   IF current_setting('allwrite.ended_procedure', true) IS NULL THEN RETURN least(now(), statement_timestamp()); END IF;
-  RETURN least(now(), (SELECT p.registered FROM allwrite.procedure p WHERE p.pid = allwrite.raw_pg_backend_pid()));
+  RETURN least(now(), (allwrite.own_procedure()).registered);
 END $$;
 
 -- Queues the trigger. Returns the argument for close_cursors().
