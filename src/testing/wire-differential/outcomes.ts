@@ -85,6 +85,9 @@ export const outcomesOf = (
         ),
       )
     const next = failAt(at, completed)
+    // A lost transaction has also lost its cursors (docs/connect.md).
+    if (completed === 0 && error.includes('could not continue the transaction on another node'))
+      next.push(...next.map((outcome) => outcome.with(at, [...executeAside('close all'), ...outcome[at]!])))
     if (error.startsWith('E 40001') && precedesCommit(messages, statements, at))
       next.push(...outcomes.map((outcome) => outcome.with(at, [...executeAside('rollback'), failingMessage])))
     if (isFatal(error) || error.startsWith('E 08007')) {

@@ -216,6 +216,10 @@ const replayOrders = (played: readonly Played[]): Played[][] =>
     })
   })
 
+/** A portal or cursor keeps its snapshot between steps, at any isolation level. */
+const continuesPortal = ({ messages }: Played['step'], statements: string): boolean =>
+  messages[0]?.[0] === 'E' || /^(fetch|move) /m.test(statements)
+
 /**
  * Outside a transaction, a Parse before a Flush takes no snapshot (docs/sql-reference.md). If there are such steps, returns the
  * order in which each directly precedes its session's next step.
@@ -310,6 +314,7 @@ export const playSequential = async (lane: Lane, script: Script, gate?: FaultGat
     const failure = isInterrupted ? undefined : difference
     mayHaveLaterSnapshot ||=
       sinceFixedSnapshot.test(log.history) && (one.followsKill || lateParseOrders(played).length > 0)
+    mayHaveLaterSnapshot ||= one.followsKill && continuesPortal(step, log.history.slice(logged))
     // The settings of a lost transaction are undone before a statement reports its error.
     const mayBeLost = one.followsKill && failure?.signature.startsWith('Z T instead of Z T') === true
     if (failure !== undefined && (mayHaveLaterSnapshot || mayBeLost)) isInterrupted = true
