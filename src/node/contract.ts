@@ -310,3 +310,12 @@ export const unpreparedConflict = (whyUnprepared: string): Conflict => ({
 })
 
 export const pausedCommitConflict = unpreparedConflict('cannot prepare a transaction inside its COMMIT')
+
+export const serverUnavailableError = (cause: unknown): AllwriteError =>
+  new AllwriteError('unavailable', "this node's PostgreSQL server is not available", { cause })
+
+/** Converts a thrown value for a client. Its request may need a new connection before the agent notices that the server has died. */
+export const clientErrorOf = (thrown: unknown): AllwriteError =>
+  thrown instanceof Error && 'syscall' in thrown && thrown.syscall === 'connect'
+    ? serverUnavailableError(thrown)
+    : AllwriteError.from(thrown)

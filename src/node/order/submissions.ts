@@ -29,6 +29,7 @@ import type { Pending } from './pending.ts'
 import type { Candidate, RemoteCommands } from './remote-commands.ts'
 import {
   becameReadOnlyError,
+  clientErrorOf,
   pausedCommitConflict,
   type Conflict,
   type NodeApi,
@@ -487,7 +488,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
         return outcome.kind === 'aborted' ? { ...outcome, conflict: located(outcome.conflict) } : outcome
       } catch (thrown) {
         state.speculative?.withdraw()
-        const error = AllwriteError.from(thrown)
+        const error = clientErrorOf(thrown)
         if (!isStaleCatalog(error)) return { kind: 'refused', error }
         // A schema change becomes visible on this server before its position counts as applied. A retry that starts
         // after that position can pass certification.

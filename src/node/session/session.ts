@@ -69,7 +69,7 @@ import type { SessionHooks } from './hooks.ts'
 import { ProcedureRunner } from './procedures/runner.ts'
 import type { ProcedureServices } from './procedures/services.ts'
 import { admitExternalCall } from './transaction/external-calls.ts'
-import type { ClientDescription } from '../contract.ts'
+import { clientErrorOf, type ClientDescription } from '../contract.ts'
 
 export type { Handover, Session, SessionLog, SessionOptions } from './session-options.ts'
 
@@ -343,5 +343,5 @@ function finalErrorAfter(core: Core, thrown: unknown): Buffer | undefined {
   if (thrown instanceof ClientGone) return core.ended ? finalErrorOf(core) : undefined
   if (thrown instanceof OutcomeUnknown) return thrown.frame
   core.options.log.warn({ pid: core.backendPid, error: String(thrown) }, 'session ended by an error')
-  return errorFrame(core.endedFor ?? AllwriteError.from(thrown), 'FATAL')
+  return errorFrame(core.endedFor ?? clientErrorOf(thrown), 'FATAL')
 }

@@ -11,7 +11,7 @@
  */
 import { connect } from 'node:net'
 import type { Socket } from 'node:net'
-import { AllwriteError } from '../../../core/errors.ts'
+import { serverUnavailableError } from '../../contract.ts'
 import { ClosedError, createByteReader } from '../../../login/byte-reader.ts'
 import { loginToServer, type ServerLogin } from '../../../login/server-login.ts'
 import { startupMessage } from '../../../wire/pgwire/login-messages.ts'
@@ -63,12 +63,9 @@ export const connectBackend = async (options: BackendOptions): Promise<Backend> 
     return { socket, leftover: reader.release(), ...ready }
   } catch (error) {
     socket.destroy()
-    if (error instanceof ClosedError || options.signal?.aborted) throw unreachable(error)
+    if (error instanceof ClosedError || options.signal?.aborted) throw serverUnavailableError(error)
     throw error
   } finally {
     options.signal?.removeEventListener('abort', abort)
   }
 }
-
-const unreachable = (cause: unknown): AllwriteError =>
-  new AllwriteError('unavailable', "this node's PostgreSQL server is not available", { cause })
