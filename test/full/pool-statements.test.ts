@@ -171,6 +171,19 @@ const scripts: Readonly<Record<string, Script>> = {
     await a('BEGIN; DEALLOCATE s; COMMIT')
     await a(call('s'))
   },
+  'if a new backend cannot prepare a statement, EXECUTE reports the reason': async (a, b) => {
+    await a('CREATE TABLE one.gone ()')
+    await a(parse('s', 'TABLE one.gone'), parse('p', insert))
+    await b('DROP TABLE one.gone')
+    await a('EXECUTE s')
+    await a('EXECUTE p (1)')
+    await a('BEGIN; SAVEPOINT before_execute')
+    await a('EXECUTE s')
+    await a('EXECUTE p (2)')
+    await a('ROLLBACK TO before_execute')
+    await a('EXECUTE p (3); COMMIT')
+    await a('BEGIN ISOLATION LEVEL REPEATABLE READ; EXECUTE p (4); COMMIT')
+  },
   'DEALLOCATE ALL spares the unnamed statement and those that follow it in its batch': async (a) => {
     await a(parse('old', insert), parse('s', insert))
     await a(run('DEALLOCATE ALL'), parse('s', 'SELECT 7'), parse('new', insert))

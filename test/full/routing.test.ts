@@ -222,6 +222,18 @@ test('a session that outgrows a READ ONLY transaction continues on the write nod
   }
 })
 
+test('in a READ ONLY transaction on any node, EXECUTE finds a statement of the driver', { skip }, async () => {
+  await moveTo(1)
+  for (let session = 0; session < 3; session++) {
+    const client = await connectTo(`${cluster.url}?options=${encodeURIComponent(`-c search_path=public,s${session}`)}`)
+    opened.push(client)
+    await client.query({ name: 'touch', text: 'update item set n = n where id = 0' })
+    for (const text of [spreadReads, 'begin read only', 'select count(*) from item']) await client.query(text)
+    await assert.rejects(client.query('execute touch'), { code: '25006' })
+    await client.query('rollback')
+  }
+})
+
 test('a READ ONLY transaction that needs the write node leaves no state on another connection', { skip }, async () => {
   const owner = await open()
   await owner.query(`create function keep() returns void language plpgsql as $$ begin execute 'prepare kept as select'; end $$;

@@ -4,7 +4,7 @@
  * @module
  */
 import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
-import { describe, readTarget } from '../../../wire/pgwire/messages.ts'
+import { describe, readTarget, sync } from '../../../wire/pgwire/messages.ts'
 import type { MessageKind } from '../../../wire/pgwire/protocol-state.ts'
 import type { Done } from '../connections/exchange.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
@@ -53,8 +53,14 @@ export class RequestForwarder {
     // An earlier statement may be a COPY that fails, or may deallocate the name.
     if (exchange.protocol.outstanding.some(({ kind }) => kind === 'execute')) await exchange.settled()
     const needs = exchange.isCopying ? undefined : this.#needsOf(item)
+    const phaseBefore = exchange.protocol.phase
     const error = needs && (await restoreStatements(this.#server, this.#statements, needs))
     if (error) this.#sender.onError(error)
+    if (needs && item.type === frontend.query && phaseBefore === 'ready') {
+      await exchange.settled()
+      // The client has received the error of the Parse. The server would skip its Query, and it sends no Sync.
+      if (exchange.protocol.phase === 'skipping') return exchange.send('sync', sync, 'client', this.#dropping(''))
+    }
     for (const frame of singleFramesOf(item)) this.#send(frame)
   }
 

@@ -24,13 +24,13 @@ import { errorFrame } from '../errors.ts'
 import { encodingName, isAscii } from '../session/encoding.ts'
 import { frontend } from '../session/frames.ts'
 import type { SessionState } from '../session/state.ts'
-import { hasVariableResult, referencesOf, type Reference } from './parse-tree.ts'
+import { commandsOf, hasVariableResult, referencesOf, type Reference } from './parse-tree.ts'
 import { bodyOfCopy, keyOf, sqlOf, type SessionStatements, type Statement } from './statements.ts'
 
 /** An empty statement without parameters. The server accepts it even in a failed transaction. */
 const placeholder = Buffer.alloc(3)
 
-/** Call it before a request and its placement. Closes the statements of other sessions, and supplies those that a Query names. */
+/** Call it before a request and its placement. Closes the statements of other sessions, and supplies some that a Query names. */
 export function prepareBackend(
   server: ServerConnection,
   { statements, settings }: SessionState,
@@ -51,8 +51,20 @@ export function prepareBackend(
     server.require(exchange.request('sync', sync, response))
   }
   if (first.type !== frontend.query || !backend.mayLackSome) return
-  for (const reference of referencesOf(readQuery(first.bytes).toString('latin1')))
+  for (const reference of referencesOfQuery(first.bytes, server, 'before'))
     if (supply(server, statements, reference, emptyResponse())) exchange.send('sync', sync, emptyResponse())
+}
+
+/**
+ * Returns the statements that are supplied before a Query's request, or within it. The Parse of an executed statement can
+ * fail or take the transaction's snapshot, so it belongs to the request, unless the Query may first start a transaction.
+ */
+function referencesOfQuery(bytes: Buffer, server: ServerConnection, when: 'before' | 'within'): Reference[] {
+  const sql = readQuery(bytes).toString('latin1')
+  const isWithin = ({ isExecuted }: Reference): boolean =>
+    server.exchange.protocol.phase === 'batch' ||
+    (isExecuted && (server.status === Status.open || commandsOf(sql).length === 1))
+  return referencesOf(sql).filter((reference) => isWithin(reference) === (when === 'within'))
 }
 
 /** The statements that the backend lacks for a message. */
@@ -80,8 +92,7 @@ export function needsOf(
     const statement = name === undefined ? undefined : (replaced?.get(name) ?? statements.get(name))
     if (statement) references = referencesOf(sqlOf(statement))
     else if (type === frontend.parse) references = referencesOfParse(bytes)
-    else if (type === frontend.query && server.exchange.protocol.phase === 'batch')
-      references = referencesOf(readQuery(bytes).toString('latin1'))
+    else if (type === frontend.query) references = referencesOfQuery(bytes, server, 'within')
     references = references.filter((one) => lacks(one.name))
   }
   return used === undefined && references.length === 0
