@@ -173,7 +173,7 @@ export interface DatabaseHost extends NodeServices {
   /** Opens a connection that is closed with the database. */
   readonly connect: (purpose: string) => Promise<pg.Client>
   /** Called when a connection that the node depends on is lost. */
-  readonly onLost: (error?: Error) => void
+  readonly onLost: (error: Error) => void
   /** Returns the submissions of the database's clients, or undefined if it has had no client yet. */
   readonly submissions: () => Submissions | undefined
   /** Starts the database's session services if necessary, and returns their node API. */

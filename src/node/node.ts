@@ -181,7 +181,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   const recovery = await readRecoveryPoint(core, local)
   await loadParser()
   const inspector = createInspector(queryOf(await local.server.connect('inspector')))
-  const blockers = watchBlockers(core, inspector)
+  const blockers = watchBlockers(core, local, inspector)
   const quarantine = openQuarantine(core, local)
   const base: BaseParts = { ...core, ...local, ...recovery, inspector, blockers, quarantine }
 
@@ -361,7 +361,11 @@ async function readRecoveryPoint({ options, name, closing, health }: Core, { adm
   return { start, tail, incarnation }
 }
 
-function watchBlockers({ options, later }: Core, inspector: Inspector): BaseParts['blockers'] {
+function watchBlockers(
+  { options, later }: Core,
+  { server }: StartedServer,
+  inspector: Inspector,
+): BaseParts['blockers'] {
   return createBlockerWatch({
     applyingPids: () => later.databases().all.flatMap(({ applyingPids }) => applyingPids),
     pulse: processRunMarker,
@@ -369,6 +373,7 @@ function watchBlockers({ options, later }: Core, inspector: Inspector): BasePart
     blockersOf: (pids) => inspector.blockersOf(pids),
     abortSession: (pid, waited, askedMs) => later.databases().abort(pid, waited, askedMs),
     waitedFor: (pids) => inspector.waitedFor(pids),
+    isEssential: (pid) => server.isEssential(pid),
     cancel: (pid) => inspector.cancel(pid),
     terminate: (pid) => inspector.terminate(pid),
     now: options.now,

@@ -11,6 +11,8 @@ const until = async (what: string, look: () => boolean): Promise<void> => {
   }
 }
 
+const essentialPid = 8
+
 const setUp = (sessions: readonly number[], pulse: () => string | undefined = () => undefined) => {
   const looks: Deferred<readonly number[]>[] = []
   const log: string[] = []
@@ -30,6 +32,7 @@ const setUp = (sessions: readonly number[], pulse: () => string | undefined = ()
       return Promise.resolve()
     },
     waitedFor: () => Promise.resolve({ table: 'public.t', key: undefined }),
+    isEssential: (pid) => pid === essentialPid,
     cancel: (pid) => Promise.resolve(void log.push(`cancel ${pid}`)),
     terminate: (pid) => Promise.resolve(void log.push(`terminate ${pid}`)),
     now: () => now,
@@ -60,17 +63,31 @@ test('blocking sessions are rolled back repeatedly until the apply is done', asy
   watch.close()
 })
 
-test('a blocker that is not an agent session is cancelled first, and terminated if it still blocks', async () => {
+/** Returns the signals that are sent during one apply, whose polls find these blockers at these times. */
+const signalsFor = async (...polls: readonly (readonly [ms: number, ...blockers: number[]])[]): Promise<string[]> => {
   const { looks, log, watch, at } = setUp([])
   watch.begin()
-  for (const [i, ms] of [0, 20, 51].entries()) {
-    await until('a look', () => looks.length === i + 1)
+  for (const [i, [ms, ...blockers]] of polls.entries()) {
+    await until('a poll', () => looks.length === i + 1)
     at(ms)
-    looks[i]?.resolve([9])
+    looks[i]?.resolve(blockers)
   }
-  await until('the blocker is terminated', () => log.length === 2)
-  deepEqual(log, ['cancel 9', 'terminate 9'])
+  await until('the last poll has ended', () => looks.length > polls.length)
   watch.close()
+  return log
+}
+
+test('a blocker that is not an agent session is cancelled first, and terminated if it still blocks', async () => {
+  deepEqual(await signalsFor([0, 9], [20, 9], [51, 9]), ['cancel 9', 'terminate 9'])
+})
+
+test('a blocker that has yielded is not terminated when it blocks again', async () => {
+  deepEqual(await signalsFor([0, 9], [20], [51, 9]), ['cancel 9', 'cancel 9'])
+})
+
+test('the agent terminates its own connection only if that is stuck, not if it is slow', async () => {
+  deepEqual(await signalsFor([0, essentialPid], [5_000, essentialPid]), ['cancel 8'])
+  deepEqual(await signalsFor([0, essentialPid], [31_000, essentialPid]), ['cancel 8', 'terminate 8'])
 })
 
 test('only one poll runs at a time, however often applies begin and end', async () => {

@@ -20,6 +20,8 @@ const glanceEveryMs = 3
  * A blocker that is not one of the agent's sessions is cancelled, and terminated if it still blocks after this many ms.
  */
 const strangerGraceMs = 50
+/** The same for a connection whose loss restarts the node. On a busy machine, it may wait for a CPU for seconds. */
+const essentialGraceMs = 30_000
 
 export interface BlockerWatch {
   /** Signals the start of an apply. Polling starts after {@link firstPollMs}. */
@@ -44,6 +46,8 @@ export interface BlockerWatchOptions {
   readonly abortSession: (pid: number, waited: LockWaitTarget | undefined, askedMs: number) => Promise<void> | undefined
   /** The row or table that the apply waits for. */
   readonly waitedFor: (pids: readonly number[]) => Promise<LockWaitTarget | undefined>
+  /** Returns true if the agent cannot continue without the backend. */
+  readonly isEssential: (pid: number) => boolean
   readonly cancel: (pid: number) => Promise<void>
   readonly terminate: (pid: number) => Promise<void>
   /** The clock used for the start times of sessions' transactions. */
@@ -51,21 +55,37 @@ export interface BlockerWatchOptions {
   readonly onError: (error: unknown) => void
 }
 
+/** The blockers that are not clients' sessions. */
+class Strangers {
+  readonly #options: BlockerWatchOptions
+  readonly #cancelledAt = new Map<number, number>()
+
+  constructor(options: BlockerWatchOptions) {
+    this.#options = options
+  }
+
+  async remove(pid: number): Promise<void> {
+    const { now, cancel, terminate, isEssential } = this.#options
+    const since = this.#cancelledAt.get(pid)
+    if (since === undefined) {
+      this.#cancelledAt.set(pid, now())
+      await cancel(pid)
+    } else if (now() - since > (isEssential(pid) ? essentialGraceMs : strangerGraceMs)) await terminate(pid)
+  }
+
+  /** Forgets all other backends, so that their next transactions get a new grace period. */
+  keepOnly(blockers: readonly number[]): void {
+    for (const pid of this.#cancelledAt.keys()) if (!blockers.includes(pid)) this.#cancelledAt.delete(pid)
+  }
+}
+
 export const createBlockerWatch = (options: BlockerWatchOptions): BlockerWatch => {
   let timer: NodeJS.Timeout | undefined
   let active = false
   let polling = false
-  const strangers = new Map<number, number>()
+  const strangers = new Strangers(options)
   /** The pulse of each applying backend at the last poll. */
   const seen = new Map<number, string>()
-
-  const stranger = async (pid: number): Promise<void> => {
-    const since = strangers.get(pid)
-    if (since === undefined) {
-      strangers.set(pid, options.now())
-      await options.cancel(pid)
-    } else if (options.now() - since > strangerGraceMs) await options.terminate(pid)
-  }
 
   /** Returns true if the process has not run since the last poll, or if that is unknown. */
   const isStill = (pid: number): boolean => {
@@ -89,17 +109,19 @@ export const createBlockerWatch = (options: BlockerWatchOptions): BlockerWatch =
       const askedMs = options.now()
       const blockers = asked ? await options.blockersOf(pids) : []
       const others = blockers.filter((pid) => !pids.includes(pid))
+      if (asked) strangers.keepOnly(others)
       if (active && others.length > 0) {
         const waited = await options.waitedFor(pids)
         // Abort the sessions concurrently. The next poll shows whether that was enough.
-        if (active) await Promise.all(others.map((pid) => options.abortSession(pid, waited, askedMs) ?? stranger(pid)))
+        if (active)
+          await Promise.all(others.map((pid) => options.abortSession(pid, waited, askedMs) ?? strangers.remove(pid)))
       }
     } catch (error) {
       options.onError(error)
     }
     polling = false
     if (active) schedule(asked ? pollEveryMs : glanceEveryMs)
-    else strangers.clear()
+    else strangers.keepOnly([])
   }
 
   const schedule = (delayMs: number): void => {
@@ -116,7 +138,7 @@ export const createBlockerWatch = (options: BlockerWatchOptions): BlockerWatch =
     end() {
       // Leave the timer running. Most applies end before their first poll, and a new timer for each would cost more.
       active = false
-      strangers.clear()
+      strangers.keepOnly([])
     },
     close() {
       active = false

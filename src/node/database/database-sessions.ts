@@ -104,7 +104,7 @@ interface Owner {
   readonly reservations: Reservations
   readonly numbers: DatabaseNumbers
   /** Called when a connection to the database is lost. */
-  readonly onLost: (error?: Error) => void
+  readonly onLost: (error: Error) => void
 }
 
 /**
@@ -292,7 +292,7 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
   }
 
   const connect = async (purpose: string, setup: string): Promise<pg.Client> => {
-    const client = await server.connect(purpose, name, () => owner.onLost())
+    const client = await server.connect(purpose, name, owner.onLost)
     clients.push(client)
     if (ended) await client.end()
     await client.query(setup)

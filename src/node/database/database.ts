@@ -133,7 +133,7 @@ interface Core extends Pick<Database, 'query' | 'schema' | 'numbers' | 'localSes
   /** The user name with which the apply worker connects to the publisher. */
   readonly user: string
   readonly admin: pg.Client
-  readonly onLost: (error?: Error) => void
+  readonly onLost: (error: Error) => void
   readonly followClusterVersion: () => Promise<void>
   readonly state: {
     closed: boolean
@@ -156,10 +156,10 @@ async function openCore(context: DatabaseContext, identity: DatabaseIdentity): P
   const { id, oid, name, port } = identity
   const user = id === firstDatabase ? nodeName(node) : `${nodeName(node)}_${oid}`
   const state: Core['state'] = { closed: false, changes: undefined }
-  const onLost = (error?: Error): void => {
-    if (!state.closed) onFatal(error ?? new AllwriteError('unavailable', `a connection to database "${name}" was lost`))
+  const onLost = (error: Error): void => {
+    if (!state.closed) onFatal(error)
   }
-  const admin = await server.connect('control', name, () => onLost())
+  const admin = await server.connect('control', name, onLost)
   const query = queryOf(admin)
   let clusterVersion = context.clusterVersion()
   await prepareDatabase(admin, {
@@ -221,7 +221,7 @@ async function openAppliers(core: Core): Promise<Appliers> {
   const { id, oid, name } = core.identity
   // Set the role at connection start: changing it later makes the session discard its cached plans.
   const connectApplier = (purpose: string): Promise<pg.Client> =>
-    server.connect(purpose, name, () => onLost(), { session_replication_role: 'replica' })
+    server.connect(purpose, name, onLost, { session_replication_role: 'replica' })
   const applierClient = await connectApplier('applier')
   // The padding distinguishes template1, whose OID is 1, from the helper connection with that number.
   const origin = id === firstDatabase ? sqlOriginName : `${sqlOriginName}_${String(oid).padStart(10, '0')}`
@@ -575,8 +575,7 @@ function assembleDatabase(parts: Parts): Database {
     abort(pid, waited, askedMs) {
       return (
         firstResult(hookLists.releaseLocks, pid) ??
-        // A helper connection that has finished releases its locks itself. Treated as an unknown backend, it would be
-        // terminated, which would stop the node.
+        // A helper connection that has finished releases its locks itself. A cancel could hit its next use.
         (helpers.of(pid) && Promise.resolve()) ??
         sessions.current?.submissions.abort(
           pid,

@@ -98,16 +98,18 @@ export interface LocalServer {
   readonly sessionsMax: number
   /**
    * Opens a connection as the agent's role, to the first database if none is named. Losing it is fatal for the agent,
-   * unless `onLost` handles that. `settings` become the session's defaults for RESET.
+   * unless its database has been closed, which `onLost` decides. `settings` become the session's defaults for RESET.
    */
   connect(
     name: string,
     database?: string,
-    onLost?: () => void,
+    onLost?: (error: Error) => void,
     settings?: Readonly<Record<string, string>>,
   ): Promise<pg.Client>
   /** Opens a connection whose loss is not fatal. Its queries then fail. */
-  connectSpare(name: string, database?: string): Promise<pg.Client>
+  connectSpare(name: string, database?: string, settings?: Readonly<Record<string, string>>): Promise<pg.Client>
+  /** Returns true for the backend of a connection from {@link connect}. */
+  isEssential(pid: number): boolean
   /**
    * Reloads the user's settings.
    * @throws AllwriteError configuration if they are invalid; the previous settings stay in effect
@@ -175,7 +177,7 @@ export interface AgentConnectionOptions {
   readonly agentPassword: string
   /** Shown in pg_stat_activity. */
   readonly name: string
-  readonly onLost: () => void
+  readonly onLost: (error: Error) => void
   readonly settings?: Readonly<Record<string, string>>
   /** The timeout for the login and for each query, in ms. By default there is none. */
   readonly answerMsMax?: number
@@ -201,6 +203,26 @@ export const connectAsAgent = async (options: AgentConnectionOptions): Promise<p
   client.on('error', options.onLost)
   await client.connect()
   return client
+}
+
+const agentConnections = (options: ServerOptions): Pick<LocalServer, 'connect' | 'connectSpare' | 'isEssential'> => {
+  const essentialPids = new Set<number>()
+  return {
+    async connect(name, database = options.database, onLost = options.onExit, settings = {}) {
+      const report = (cause: Error): void => {
+        const message = `lost the connection "${name}" to database "${database}": ${cause.message}`
+        onLost(new AllwriteError('unavailable', message))
+      }
+      const client = await connectAsAgent({ ...options, database, name, onLost: report, settings })
+      // node-postgres keeps the PID from BackendKeyData, but does not declare its type.
+      const pid = Number(Reflect.get(client, 'processID'))
+      essentialPids.add(pid)
+      return client.once('end', () => essentialPids.delete(pid))
+    },
+    connectSpare: (name, database = options.database, settings = {}) =>
+      connectAsAgent({ ...options, database, name, onLost: () => undefined, settings }),
+    isEssential: (pid) => essentialPids.has(pid),
+  }
 }
 
 export const startServer = async (options: ServerOptions): Promise<LocalServer> => {
@@ -233,13 +255,7 @@ export const startServer = async (options: ServerOptions): Promise<LocalServer> 
   })
   const { postgres, sessionsMax } = started
   const socketPath = serverSocketIn(options.socketDir)
-  const connect: LocalServer['connect'] = (
-    name,
-    database = options.database,
-    onLost = options.onExit,
-    settings = {},
-  ): Promise<pg.Client> => connectAsAgent({ ...options, database, name, onLost, settings })
-  const connectSpare = (name: string, database?: string): Promise<pg.Client> => connect(name, database, () => undefined)
+  const connections = agentConnections(options)
   const reloadFiles = async (): Promise<void> => {
     process.kill(postgres.pid, 'SIGHUP')
     // The postmaster forwards the signal to its backends before it accepts another connection.
@@ -248,8 +264,13 @@ export const startServer = async (options: ServerOptions): Promise<LocalServer> 
   try {
     const { dataDir, agentPassword: password } = options
     if (options.originalSecret !== undefined)
-      await setAgentPassword({ dataDir, password, connect: () => connectSpare('password'), reload: reloadFiles })
-    await rollBackLeftovers((database) => connectSpare('recovery', database))
+      await setAgentPassword({
+        dataDir,
+        password,
+        connect: () => connections.connectSpare('password'),
+        reload: reloadFiles,
+      })
+    await rollBackLeftovers((database) => connections.connectSpare('recovery', database))
   } catch (thrown) {
     await postgres.stop('immediate')
     throw thrown
@@ -279,8 +300,7 @@ export const startServer = async (options: ServerOptions): Promise<LocalServer> 
     postgres,
     socketPath,
     sessionsMax,
-    connect,
-    connectSpare,
+    ...connections,
     reload,
   }
 }

@@ -14,7 +14,7 @@ export const subscriptions: Feature = {
     const running = createSubscriptions({
       ...host,
       database: host.name,
-      connect: () => host.server.connect('subscription', host.name, () => host.onLost()),
+      connect: () => host.server.connect('subscription', host.name, host.onLost),
       nodeApi: host.openNodeApi,
       isPrimary: () => host.topology().isPrimary,
       cancel: (pid) => host.inspector.cancel(pid),

@@ -71,11 +71,11 @@ const resolveTable = async (query: Query, database: string, table: string): Prom
 
 /** @param table if given, only this table and its partitions or children are listed */
 export const listRelations = async (
-  server: Pick<LocalServer, 'connect'>,
+  server: Pick<LocalServer, 'connectSpare'>,
   database: string,
   table: string | undefined,
 ): Promise<Inventory> => {
-  const client = await server.connect('verify', database, () => undefined, { search_path: 'pg_catalog', jit: 'off' })
+  const client = await server.connectSpare('verify', database, { search_path: 'pg_catalog', jit: 'off' })
   try {
     const query = queryOf(client)
     const rows = await query(relationsSql, [table === undefined ? null : await resolveTable(query, database, table)])

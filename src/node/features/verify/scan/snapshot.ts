@@ -80,12 +80,12 @@ export const failureOf = (error: unknown): Failure => {
 
 /** Opens the connections. They are closed when the signal aborts. */
 export const openSnapshot = async (
-  server: Pick<LocalServer, 'connect'>,
+  server: Pick<LocalServer, 'connectSpare'>,
   database: string,
   signal: AbortSignal,
 ): Promise<Snapshot> => {
   const connect = async () => {
-    const client = await server.connect('verify', database, () => undefined, scanSettings)
+    const client = await server.connectSpare('verify', database, scanSettings)
     const close = (): void => void client.end().catch(() => undefined)
     if (signal.aborted) close()
     else signal.addEventListener('abort', close, { once: true })
