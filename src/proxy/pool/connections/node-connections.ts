@@ -353,11 +353,11 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
 
   /** Returns the first waiter for which no connection is being opened. */
   #unserved(): Waiter<Connection, PoolKey> | undefined {
-    const coming = new Map<PoolKey, number>()
-    for (const kind of this.#opening) coming.set(kind, (coming.get(kind) ?? 0) + 1)
+    const unclaimed = new Map<PoolKey, number>()
+    for (const kind of this.#opening) unclaimed.set(kind, (unclaimed.get(kind) ?? 0) + 1)
     return this.#waiters.find(({ kind }) => {
-      const count = coming.get(kind) ?? 0
-      coming.set(kind, count - 1)
+      const count = unclaimed.get(kind) ?? 0
+      unclaimed.set(kind, count - 1)
       return count <= 0
     })
   }
