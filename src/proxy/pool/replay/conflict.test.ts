@@ -1,6 +1,7 @@
 import { deepEqual, equal, rejects, throws } from 'node:assert/strict'
 import { test } from 'node:test'
 import { Client } from 'pg'
+import { errorResponse } from '../../../wire/pgwire/errors.ts'
 import { reportMessage } from '../../../wire/pgwire/report.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
 import { fakeCluster, fakePool, password, type Script } from '../testing/fake-node.ts'
@@ -107,6 +108,22 @@ test('a replay with different results gives 40001 and leaves a failed transactio
   await client.query('ROLLBACK')
   equal((await client.query('SELECT next')).rowCount, 1)
   deepEqual(bench.fakes.cluster.ledger, [])
+})
+
+test('if a replay has different results, the error still names the conflict that caused it', async () => {
+  const cause = { message: 'could not serialize', detail: 'The schema was changed.', schema: 'public', table: 't' }
+  let count = 0
+  await using bench = await begin((text) => {
+    if (text === 'UPDATE n') return commandComplete(`UPDATE ${++count}`)
+    return text === 'INSERT b' ? errorResponse({ severity: 'ERROR', sqlState: '40001', ...cause }) : undefined
+  })
+  await bench.client.query('BEGIN')
+  await bench.client.query('UPDATE n')
+  await rejects(bench.client.query('INSERT b'), {
+    ...cause,
+    code: '40001',
+    detail: 'The schema was changed. The transaction was replayed, and its statements returned different results.',
+  })
 })
 
 test('a prepared statement survives the failure of the transaction that prepared it', async () => {

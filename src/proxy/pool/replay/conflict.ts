@@ -70,7 +70,7 @@ export class ConflictMasker {
   statusIfReported: number | undefined
   #isHiding = false
   #count = 0
-  #hint: string | undefined
+  #lastHidden: ErrorFields | undefined
 
   /**
    * Returns true if the error is a conflict to hide from the client, or has been replaced. An error ends its request, so only a
@@ -102,7 +102,7 @@ export class ConflictMasker {
       return false
     else if (session.mustReportConflict(isFromServer(fields))) return false
     this.#isHiding = true
-    if (fields.sqlState === '40001') this.#hint = fields.hint
+    if (fields.sqlState === '40001') this.#lastHidden = fields
     this.#count++
     return true
   }
@@ -132,12 +132,15 @@ export class ConflictMasker {
     return this.#count > 0
   }
 
-  /** Returns the error for a replay that produced different results. It keeps the hidden conflict's advice. */
+  /** Returns the error for a replay that produced different results. It keeps the hidden conflict's cause and advice. */
   mismatchError(): AllwriteError {
-    const hint = 'Retry the transaction.'
-    return new AllwriteError('conflict', 'could not serialize access due to concurrent update', {
-      detail: 'The transaction was replayed, and its statements returned different results.',
-      hint: this.#hint?.startsWith(hint) === true ? this.#hint : hint,
+    const { message, detail, hint, schema, table } = this.#lastHidden ?? {}
+    const replayed = 'The transaction was replayed, and its statements returned different results.'
+    const retry = 'Retry the transaction.'
+    return new AllwriteError('conflict', message ?? 'could not serialize access due to concurrent update', {
+      detail: detail === undefined ? replayed : `${detail} ${replayed}`,
+      hint: hint?.startsWith(retry) === true ? hint : retry,
+      about: schema === undefined || table === undefined ? undefined : { schema, table },
     })
   }
 }
