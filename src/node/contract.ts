@@ -43,6 +43,8 @@ export interface Conflict {
   readonly reason: 'certification' | 'brute_force' | 'too_old'
   /** Set if the transaction ran in a secondary region, and the winner is not known to have run there too. */
   readonly acrossRegions?: true
+  /** Set if the winner ran on the transaction's own node. */
+  readonly isLocal?: true
   /** The server's reason, if a SERIALIZABLE transaction has lost because it could not be prepared (ADR 95). */
   readonly whyUnprepared?: string
 }

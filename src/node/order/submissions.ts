@@ -256,8 +256,10 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
         })
       : record
 
-  const located = (conflict: Conflict): Conflict =>
-    options.isAcrossRegions?.(conflict.winner) === true ? { ...conflict, acrossRegions: true } : conflict
+  const located = (conflict: Conflict): Conflict => {
+    if (conflict.winner === options.node) return { ...conflict, isLocal: true }
+    return options.isAcrossRegions?.(conflict.winner) === true ? { ...conflict, acrossRegions: true } : conflict
+  }
 
   const holdBack: Submissions['holdBack'] = (backendPid, wait) => {
     heldBack.add(backendPid)

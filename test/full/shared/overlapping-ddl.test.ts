@@ -88,6 +88,15 @@ for (const [name, [setUp, open, concurrent]] of Object.entries(dependent))
     await assert.rejects(a.query('commit'), { code: '40001' })
   })
 
+test('a conflict between migrations on one node does not blame another node', { skip }, async () => {
+  await a.query('begin; create table blamed (like plain including all)')
+  await b.query('create index blame on plain (id)')
+  await assert.rejects(a.query('commit'), {
+    message: 'could not serialize access due to concurrent update',
+    detail: /^The schema was changed by node n1 /,
+  })
+})
+
 test('REASSIGN OWNED fails if its role creates a large object meanwhile', { skip }, async () => {
   await a.query('begin; reassign owned by od_x to od_y')
   await b.query('begin; set local role od_x; select lo_create(7001); commit')

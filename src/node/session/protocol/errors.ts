@@ -21,7 +21,7 @@ export const errorFrame = (error: AllwriteError, severity: 'ERROR' | 'FATAL' = '
 export function conflictError(conflict: Conflict, committed = 0, call?: string): AllwriteError {
   const cause =
     conflict.whyUnprepared === undefined
-      ? 'concurrent update on another node'
+      ? `concurrent update${conflict.isLocal ? '' : ' on another node'}`
       : 'read/write dependencies among transactions'
   const transactions = committed === 1 ? 'transaction is' : `${committed} transactions are`
   return new AllwriteError('conflict', `could not serialize access due to ${cause}`, {
