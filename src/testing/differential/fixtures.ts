@@ -30,6 +30,9 @@ export const fixtures = {
   one: [plpgsql('one() RETURNS int VOLATILE', 'RETURN 1')],
   twice: [plpgsql('twice(i bigint) RETURNS bigint IMMUTABLE', 'RETURN 2 * i')],
   shifted: [plpgsql('shifted(i bigint) RETURNS bigint IMMUTABLE', `RETURN i + current_setting('app.shift')::int`)],
+  local_hour: [
+    plpgsql('local_hour(i bigint) RETURNS int IMMUTABLE', 'RETURN extract(hour FROM to_timestamp(i % 24 * 3600))'),
+  ],
   logged: [plpgsql('logged(i bigint) RETURNS bool', `INSERT INTO h.audit VALUES ('check', i); RETURN true`)],
   logged_by_view: [
     'CREATE VIEW logging AS SELECT h.logged(0) AS ok',

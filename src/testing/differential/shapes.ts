@@ -251,6 +251,15 @@ export const traits: Shapes = {
     make: () => ({ after: ['CREATE INDEX ON t ((id % 5 + n)) WHERE n > 2', 'CREATE INDEX ON t USING hash (n)'] }),
   },
   'function-index': { make: ({ use }) => ({ after: [`CREATE INDEX ON t (${use('twice')}(id))`] }) },
+  'index-by-setting': {
+    weight: 2,
+    // If another index fails on a node, that node rebuilds this one in UTC (ADR 50).
+    fits: ({ has }) => !has('writing-index'),
+    make: ({ use }) => ({
+      after: [`CREATE INDEX ON t (${use('local_hour')}(id))`],
+      settings: [`SET timezone = 'Asia/Tokyo'`],
+    }),
+  },
   'writing-check': {
     fits: isNeverBacktracked,
     make: ({ use }) => ({ constraints: [`CHECK (${use('logged')}(id))`] }),

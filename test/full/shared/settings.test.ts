@@ -169,6 +169,76 @@ test('such an index stays right after a large transaction, a rewrite and VACUUM 
   await assertFound('app.bulk', lookup, 50_000)
 })
 
+test('such an index stays right if other nodes receive the rows of a rewrite', { skip }, async (t) => {
+  const addColumn = 'alter table card add token uuid default gen_random_uuid()'
+  // Without a superuser as its owner, the table receives its rows by INSERT instead of COPY.
+  await bench.setUp('create role issuer')
+  t.after(() => bench.setUp('drop owned by issuer; drop role issuer'))
+  for (const owner of ['current_user', 'issuer']) {
+    const home = await bench.on(1)
+    for (const [number, name] of ['an expression', 'a predicate', 'a constant call'].entries()) {
+      const [condition, ...statements] = cases[name]!
+      await t.test(`${name}, owned by ${owner}`, async () => {
+        const setting = `app.${owner}${number}`
+        await home.query(`set ${setting} = 'k'`)
+        for (const sql of [freshTable, ...statements, `alter table card owner to ${owner}`, addColumn])
+          await home.query(sql.replaceAll('NAME', setting))
+        await assertFound(setting, condition, 1)
+      })
+    }
+    await bench.setUp(
+      sqlFunction('local_day(timestamptz)', "as 'select $1::date::text'"),
+      `drop table card; create table card (at timestamptz, lasts interval); alter table card owner to ${owner}`,
+      'create unique index on card (local_day(at))',
+    )
+    const session =
+      "set local timezone = 'Asia/Tokyo'; set local datestyle = 'SQL, DMY'; set local intervalstyle = sql_standard"
+    const insert = (at: string) => `${session}; insert into card values ('${at}', '-1 day +2 hours')`
+    await home.query(`${insert('2030-01-01 23:00Z')}; ${addColumn}`)
+    await assertAllEqual(bench.cluster())
+    assert.equal(await outcomeOf((await bench.on(2)).query(insert('2030-01-02 01:00Z'))), '23505')
+  }
+})
+
+test('a rewrite replicates the settings of constant index expressions', { skip }, async (t) => {
+  const [home, other] = [await bench.on(1), await bench.on(2)]
+  t.after(() => home.query('drop table card cascade'))
+  for (const sql of [
+    `set app.branch = 7; ${freshTable}`,
+    "create function branch() returns int immutable return current_setting('app.branch')::int",
+    'create index on card (pan) where id <> branch()',
+    'alter table card add number serial',
+    'alter table card alter id type bigint',
+    "alter table card add state text default 'new'",
+    'create materialized view branch_cards as table card',
+    'create index on branch_cards (pan) where id <> branch()',
+    'refresh materialized view branch_cards',
+  ])
+    await home.query(sql)
+  // If its node had been rebuilt, this session would have ended.
+  await other.query('set app.branch = 7; set allwrite.consistency = cluster')
+  const validIndexes =
+    "select count(*)::int from pg_index where indisvalid and indexrelid::regclass::text ~ 'cards?_pan'"
+  assert.equal(await valueOf(other, validIndexes), 2)
+  assert.equal(await valueOf(other, 'select count(*)::int from card natural join branch_cards'), 1)
+})
+
+test('REINDEX warns that other nodes keep the entries of an index that reads a setting', { skip }, async (t) => {
+  await bench.setUp(`set app.rebuilt = 'k'; ${freshTable}; ${keyed.replace('NAME', 'app.rebuilt')}`, index)
+  await bench.setUp('create index card_id on card (id); create table uncoded (id int primary key)')
+  const client = await connectTo(urls().cluster)
+  t.after(() => client.end())
+  const warnings: string[] = []
+  client.on('notice', ({ severity, message }) => warnings.push(`${severity} ${message}`))
+  await client.query("set app.rebuilt = 'new'")
+  for (const sql of ['reindex table uncoded', 'reindex index card_id']) await client.query(sql)
+  assert.deepEqual(warnings, [])
+  for (const sql of ['reindex table card', 'reindex table concurrently card', 'begin; reindex table card; commit']) {
+    await client.query(sql)
+    assert.match(warnings.splice(0).join('\n'), /^WARNING index \S*card_keyed_idx was rebuilt on this node only$/, sql)
+  }
+})
+
 test('such an index has the rows written during a concurrent build, also if it is interrupted', { skip }, async () => {
   const [home, other] = [await bench.on(1), await bench.on(2)]
   await bench.setUp(freshTable, keyed.replace('NAME', 'app.build'))
@@ -396,6 +466,11 @@ test('a constant index expression needs its setting in every statement that eval
   for (const sql of ['truncate stock', 'delete from stock'])
     await assertRejected(home, `${sql}; reset app.shop`, /until COMMIT/)
   await assertRejected(home, 'create statistics on (id + shop()) from stock', /Remove the call/)
+  const level = (body: string) => `create or replace function level() returns int immutable language sql ${body}`
+  await home.query(`${level('return 1')}; create statistics on (id + level()) from stock`)
+  for (const body of ["return current_setting('app.shop')::int", "as 'select public.shop()'"])
+    await assertRejected(home, level(body), /Remove the call/)
+  await home.query(level('return 2'))
   assert.equal((await home.query('delete from stock where id = 1')).rowCount, 1)
   await assertAllEqual(bench.cluster())
   await unset.query('drop table stock, sale')

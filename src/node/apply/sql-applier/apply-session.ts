@@ -25,6 +25,8 @@ export interface ApplySession {
   follow(origin: OriginSession): Promise<void>
   /** True if the origin session had the default settings. */
   readonly followsUsual: boolean
+  /** The settings in which the origin session differs from the defaults. */
+  readonly originSettings: Settings
   /** Switches to the origin session's settings. */
   useOriginSettings(): Promise<void>
   /** Switches to the default settings, under which rows are compared as text. */
@@ -95,6 +97,9 @@ export const openApplySession = async (client: pg.Client): Promise<ApplySession>
     useDefaultPath: (wanted) => usePath(wanted ? defaultOriginSession.path : originPath),
     get followsUsual() {
       return originSettings === defaultOriginSession.settings
+    },
+    get originSettings() {
+      return originSettings
     },
     useOriginSettings: () => use(originSettings),
     useDefaultSettings: () => use(customSettings),

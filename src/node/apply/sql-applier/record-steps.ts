@@ -94,12 +94,18 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     await bypass.begin(table, also(waived, ...(load.existing ? ofExistingRows : generated)))
     refilled = load.existing ? table : undefined
     await markRefill(true)
+    // As for single rows, the functions of indexes need the origin's settings, and the values parse alike under them.
+    const settings = { ...load.settings, ...session.originSettings }
     session.taint()
-    loading = await openLoad(client, load, {
-      freeze: load.freeze && truncated.has(table),
-      isCatalogCurrent: () => version !== undefined && version === schemaVersion(),
-      insert: (statement) => fill(table, statement),
-    })
+    loading = await openLoad(
+      client,
+      { ...load, settings },
+      {
+        freeze: load.freeze && truncated.has(table),
+        isCatalogCurrent: () => version !== undefined && version === schemaVersion(),
+        insert: (statement) => fill(table, statement),
+      },
+    )
   }
 
   const endLoad = async (): Promise<void> => {
@@ -135,6 +141,8 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     waived: ReadonlySet<WaivedChecks>,
   ): Promise<void> => {
     await session.joinByIndex(false)
+    // Any command that opens an index may evaluate and cache the constant parts of its expressions.
+    if (step.kind !== 'session' && step.kind !== 'event') await session.useOriginSettings()
     switch (step.kind) {
       case 'session':
         return session.follow(step.session)
@@ -144,8 +152,6 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
         for (const table of step.tables) truncated.add(table)
         // TRUNCATE makes waived indexes valid again, so later rows need new waivers.
         await bypass.end()
-        // It rebuilds the indexes, which evaluates the constant parts of their expressions.
-        await session.useOriginSettings()
         session.taint()
         return void (await client.query(step.sql.text, [...step.sql.values]))
       case 'load':

@@ -92,15 +92,22 @@ BEGIN
   RETURN names;
 END $$;
 
--- Returns the named and the implicit settings of a table's indexed_trees().
-CREATE OR REPLACE FUNCTION allwrite.observed_settings(relation oid) RETURNS text[]
+-- Returns the named and the implicit settings of these expressions.
+CREATE OR REPLACE FUNCTION allwrite.tree_settings(trees text) RETURNS text[]
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
-DECLARE trees text := allwrite.indexed_trees(relation); functions oid[];
+DECLARE functions oid[] := ARRAY(SELECT f FROM allwrite.tree_functions(trees) f WHERE f >= 16384);
 BEGIN
-  IF trees IS NULL THEN RETURN '{}'; END IF;
-  functions := ARRAY(SELECT f FROM allwrite.tree_functions(trees) f WHERE f >= 16384);
   RETURN ARRAY(SELECT unnest(allwrite.named_settings(functions))
                UNION SELECT allwrite.implicit_settings(functions, trees) ORDER BY 1);
+END $$;
+
+-- The same for a table's indexed_trees().
+CREATE OR REPLACE FUNCTION allwrite.observed_settings(relation oid) RETURNS text[]
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+DECLARE trees text := allwrite.indexed_trees(relation);
+BEGIN
+  IF trees IS NULL THEN RETURN '{}'; END IF;
+  RETURN allwrite.tree_settings(trees);
 END $$;
 
 -- Returns the argument of the table's trigger in the form of pg_trigger.tgargs, or NULL if it needs no trigger.
@@ -126,17 +133,31 @@ BEGIN
       HINT = 'Set the parameter in the session or with ALTER DATABASE. An empty string is allowed.';
 END $$;
 
+-- Rejects extended statistics with folded_settings(), if the running command has created them or changed their code.
+CREATE OR REPLACE FUNCTION allwrite.check_statistics_settings() RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE statistics text;
+BEGIN
+  SELECT format('%s.%I', x.stxnamespace::regnamespace, x.stxname) INTO statistics
+    FROM pg_statistic_ext x, pg_event_trigger_ddl_commands() d
+    LEFT JOIN pg_operator o ON o.tableoid = d.classid AND o.oid = d.objid
+   WHERE x.stxexprs IS NOT NULL
+     AND CASE WHEN d.objid = x.oid OR coalesce(o.oprcode::oid, d.objid) IN (
+                SELECT c.function FROM allwrite.reachable_code(ARRAY(SELECT allwrite.tree_functions(x.stxexprs::text))) c)
+              THEN allwrite.folded_settings(x.stxexprs::text) <> '{}' END;
+  IF NOT FOUND THEN RETURN; END IF;
+  RAISE EXCEPTION 'statistics on a constant call that reads a custom parameter are not supported'
+    USING ERRCODE = '0A000', HINT = 'Remove the call from the expression.',
+      DETAIL = format('Other nodes would need the parameter to plan any statement on the table of %s.', statistics);
+END $$;
+REVOKE ALL ON FUNCTION allwrite.check_statistics_settings() FROM PUBLIC;
+
 -- Called on the origin node after DDL, whose replay may fold the expressions of any table that it has locked.
 CREATE OR REPLACE FUNCTION allwrite.check_folded_settings(tag text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
-  IF tag = 'CREATE STATISTICS' THEN
-    PERFORM FROM pg_event_trigger_ddl_commands() d
-      WHERE allwrite.folded_settings((SELECT x.stxexprs::text FROM pg_statistic_ext x WHERE x.oid = d.objid)) <> '{}';
-    IF NOT FOUND THEN RETURN; END IF;
-    RAISE EXCEPTION 'statistics on a constant call that reads a custom parameter are not supported'
-      USING ERRCODE = '0A000', DETAIL = 'Other nodes would need the parameter to plan any statement on the table.',
-        HINT = 'Remove the call from the expression.';
+  IF tag ~ '^(CREATE|ALTER) (STATISTICS|FUNCTION|ROUTINE|OPERATOR)$' THEN
+    PERFORM allwrite.check_statistics_settings();
   END IF;
   IF split_part(tag, ' ', -1) <> ALL ('{INDEX, TABLE, SCHEMA}') THEN RETURN; END IF;
   PERFORM FROM allwrite.index_setting s WHERE current_setting(s.name, true) IS NULL;
@@ -194,6 +215,23 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     FROM array_remove(allwrite.observed_settings(relation), 'search_path') names
    WHERE names <> '{}' AND pg_relation_size(relation) > 0
 $$;
+
+-- REINDEX is local, so other nodes keep the entries that they computed under the settings of the writes.
+CREATE OR REPLACE FUNCTION allwrite.warn_of_local_rebuild(indexes oid[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE rebuilt record;
+BEGIN
+  FOR rebuilt IN
+    SELECT i.indexrelid::regclass AS name, names FROM pg_index i,
+           array_remove(allwrite.tree_settings(concat(i.indexprs, ' ', i.indpred)), 'search_path') names
+     WHERE i.indexrelid = ANY (indexes) AND coalesce(i.indexprs, i.indpred) IS NOT NULL AND names <> '{}'
+  LOOP
+    RAISE WARNING 'index % was rebuilt on this node only', rebuilt.name
+      USING DETAIL = format('Its entries may depend on %s.', array_to_string(rebuilt.names, ', ')),
+        HINT = 'If such a parameter has changed since the rows were written, drop the index and create it again.';
+  END LOOP;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.warn_of_local_rebuild(oid[]) FROM PUBLIC;
 
 -- A row trigger, because a statement or a user's trigger can change a setting between rows.
 CREATE OR REPLACE FUNCTION allwrite.before_indexed_row() RETURNS trigger
