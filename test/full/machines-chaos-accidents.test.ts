@@ -225,6 +225,8 @@ test(
     for (const [name, accident] of shuffled(Object.entries(accidents))) {
       const [one, two, three] = shuffled(machines)
       console.log(`seed ${testSeed()}, host ${one?.host.number} first: ${name}`)
+      // Accidents wait for messages that an earlier one may have caused too.
+      for (const machine of machines) machine.clearOutput()
       await accident([one!, two!, three!])
         .then(() => assertNothingLost(machines))
         .catch((thrown: unknown) => {

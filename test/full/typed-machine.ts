@@ -27,6 +27,7 @@ export const typedMachine = (context: TestContext, root: string, host: Host, nam
     address: () => address,
     registeredAs: () => name ?? address,
     output: () => output,
+    clearOutput: () => void (output = ''),
     stop: () => stop(),
     /** Resolves with the exit code. */
     start(line: string): Promise<number> {

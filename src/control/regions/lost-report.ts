@@ -43,9 +43,25 @@ export interface LostReportOptions {
   readonly warn: (text: string) => void
 }
 
-/** @throws AllwriteError configuration if the directory contains no cluster, or the lost entries cannot be read */
-export async function reportLostTransactions(data: string, { format, write, warn }: LostReportOptions): Promise<void> {
+/**
+ * @throws AllwriteError configuration if the directory contains no cluster, or the lost entries cannot be read; unavailable
+ * if the running machine has moved them meanwhile, so that the report may be incomplete
+ */
+export async function reportLostTransactions(data: string, options: LostReportOptions): Promise<void> {
   const dir = resolve(data)
+  const before = listMovedFiles(dir)
+  await writeReport(dir, options).finally(() => {
+    if (listMovedFiles(dir) === before) return
+    throw new AllwriteError('unavailable', 'this machine moved its data while the report was being written', {
+      hint: 'Discard the output, and run the command again.',
+    })
+  })
+}
+
+const listMovedFiles = (dir: string): string =>
+  JSON.stringify([lostRoot(dir), ...removedMachineDirs(dir)].map((path) => existsSync(path) && readdirSync(path)))
+
+async function writeReport(dir: string, { format, write, warn }: LostReportOptions): Promise<void> {
   const [file, secrets] = [readClusterFile(dir), readSecrets(dir)]
   const removed = removedMachineDirs(dir)
   if (file === undefined && removed.length === 0) {
