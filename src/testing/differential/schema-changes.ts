@@ -79,6 +79,15 @@ export const schemaChanges: Readonly<Record<string, Action>> = {
       `DROP TABLE planned${slot}, alike${slot}`,
     ],
   },
+  // At COMMIT, the setting names an object that did not exist when the transaction began, and no longer does.
+  'search-configuration': {
+    forms: ['transaction'],
+    make: ({ slot }) => [
+      `CREATE TEXT SEARCH CONFIGURATION search${slot} (COPY = simple)`,
+      `SET LOCAL default_text_search_config = 'h.search${slot}'`,
+      `DROP TEXT SEARCH CONFIGURATION search${slot}`,
+    ],
+  },
   'create-index': { make: ({ random }) => [`CREATE INDEX ON t (${random.pick(['n', '(id / 3), n', 'n DESC, id'])})`] },
   'concurrent-index': {
     forms: ['autocommit'],

@@ -223,6 +223,32 @@ test('a rewrite replicates the settings of constant index expressions', { skip }
   assert.equal(await valueOf(other, 'select count(*)::int from card natural join branch_cards'), 1)
 })
 
+test('a setting may name an object that its transaction creates, or that has been dropped', { skip }, async (t) => {
+  const [home, other] = [await connectTo(bench.cluster().urlOf(1)), await bench.on(2)]
+  t.after(() => home.end())
+  const create = (copy: string) => `create text search configuration public.house (copy = ${copy})`
+  const select = "set default_text_search_config = 'public.house'"
+  for (const sql of [
+    sqlFunction('words(text)', "as 'select to_tsvector($1)::text'"),
+    'create table note (body text); create index on note (words(body)); create table remark (id int)',
+    `insert into remark values (1); ${create('simple')}; ${select}; insert into note values ('cats')`,
+    'drop text search configuration house',
+    'alter table remark add number serial',
+    'create index concurrently remark_id on remark (id)',
+    `${create('simple')}; insert into note values ('cats')`,
+    'create access method own_heap type table handler heap_tableam_handler',
+    'set default_table_access_method = own_heap',
+    'drop access method own_heap',
+    "comment on table note is 'kept'",
+  ])
+    await home.query(sql)
+  await assertAllEqual(bench.cluster())
+  // If its node had been rebuilt, this session would have ended.
+  await other.query(`begin; ${select}; set enable_seqscan = off`)
+  assert.equal(await valueOf(other, "select count(*)::int from note where words(body) = words('cats')"), 2)
+  await other.query('rollback')
+})
+
 test('REINDEX warns that other nodes keep the entries of an index that reads a setting', { skip }, async (t) => {
   await bench.setUp(`set app.rebuilt = 'k'; ${freshTable}; ${keyed.replace('NAME', 'app.rebuilt')}`, index)
   await bench.setUp('create index card_id on card (id); create table uncoded (id int primary key)')
@@ -456,6 +482,7 @@ test('a constant index expression needs its setting in every statement that eval
   for (const sql of [
     'create table copied (like stock including all)',
     'create index on stock (id)',
+    'alter table stock drop id, add number serial',
     'delete from stock',
     'truncate stock',
     'create table sale2 partition of sale default',

@@ -29,6 +29,8 @@ export interface ApplySession {
   readonly originSettings: Settings
   /** Switches to the origin session's settings. */
   useOriginSettings(): Promise<void>
+  /** Notes that DDL has run. It may have created an object that a setting names, so the settings must be set again. */
+  noteDdl(): void
   /** Switches to the default settings, under which rows are compared as text. */
   useDefaultSettings(): Promise<void>
   /** Switches to the default search_path, under which the stream names objects, or back to the origin session's. */
@@ -56,7 +58,7 @@ export const openApplySession = async (client: pg.Client): Promise<ApplySession>
     if (wanted === inForce) return
     const usual = Object.entries(rowSettings).filter(([name]) => name in inForce)
     await client.query(
-      'SELECT pg_catalog.set_config(name, value, true) FROM pg_catalog.json_each_text($1::pg_catalog.json) AS s (name, value)',
+      'SELECT allwrite.adopt_setting(name, value, true) FROM pg_catalog.json_each_text($1::pg_catalog.json) AS s (name, value)',
       [JSON.stringify({ ...Object.fromEntries(usual), ...wanted })],
     )
     inForce = wanted
@@ -102,6 +104,9 @@ export const openApplySession = async (client: pg.Client): Promise<ApplySession>
       return originSettings
     },
     useOriginSettings: () => use(originSettings),
+    noteDdl() {
+      if (inForce !== defaultOriginSession.settings) inForce = { ...inForce }
+    },
     useDefaultSettings: () => use(customSettings),
     async joinByIndex(wanted) {
       if (wanted === byIndex) return

@@ -76,6 +76,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
 
   /** Inserts the rows of a bulk load, as the table's owner. */
   const fill = async (table: string, { text, settings }: Statement): Promise<void> => {
+    await session.useOriginSettings()
     for (const [name, value] of Object.entries(settings))
       await client.query('SELECT pg_catalog.set_config($1, $2, true)', [name, value])
     session.taint()
@@ -95,7 +96,9 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     refilled = load.existing ? table : undefined
     await markRefill(true)
     // As for single rows, the functions of indexes need the origin's settings, and the values parse alike under them.
-    const settings = { ...load.settings, ...session.originSettings }
+    const settings = Object.fromEntries(
+      Object.entries(load.settings).filter(([name]) => !(name in session.originSettings)),
+    )
     session.taint()
     loading = await openLoad(
       client,
@@ -133,6 +136,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     await bypass.beginStatement(waived)
     for (const sql of statementsFor({ ...statement, settings: { ...statement.settings, ...overrides } }))
       await client.query(sql)
+    session.noteDdl()
     await bypass.end()
   }
 

@@ -44,7 +44,7 @@ const errorFrom = (thrown: unknown): Error => (thrown instanceof Error ? thrown 
 /** Applies the author's settings and role to the agent's connection. */
 const become = async (client: pg.Client, { role, settings }: Author): Promise<void> => {
   const set = (name: string, value: string | undefined) =>
-    client.query('SELECT pg_catalog.set_config($1, $2, false)', [name, value])
+    client.query('SELECT allwrite.adopt_setting($1, $2, false)', [name, value])
   for (const [name, value] of Object.entries(settings)) if (name !== 'search_path') await set(name, value)
   await set('search_path', settings['search_path'])
   await client.query(`SET ROLE ${pg.escapeIdentifier(role)}`)

@@ -215,6 +215,15 @@ EXCEPTION WHEN OTHERS THEN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.apply_indexing(regclass, text) FROM PUBLIC;
 
+-- Like set_config(), but skips a value that names a missing object. The origin's session keeps such a name after a DROP,
+-- and a record's settings may name an object that the record has yet to create. The origin cannot have used it either.
+CREATE OR REPLACE FUNCTION allwrite.adopt_setting(name text, value text, is_local boolean) RETURNS text
+LANGUAGE sql RETURN CASE WHEN CASE lower(name)
+    WHEN 'default_text_search_config' THEN pg_input_is_valid(value, 'regconfig')
+    WHEN 'default_table_access_method' THEN EXISTS (SELECT FROM pg_am a WHERE a.amname = value)
+  END IS NOT FALSE THEN set_config(name, value, is_local) END;
+REVOKE ALL ON FUNCTION allwrite.adopt_setting(text, text, boolean) FROM PUBLIC;
+
 -- Runs another node's statement with its settings, in a runner of its role (runners.sql). end_statements() follows before the transaction is committed.
 CREATE OR REPLACE FUNCTION allwrite.apply_statement(statement text, role text, settings jsonb) RETURNS void
 LANGUAGE plpgsql AS $$
@@ -239,7 +248,7 @@ BEGIN
   IF validity IS NOT NULL THEN borrowed := allwrite.borrow_validity(validity); END IF;
   PERFORM allwrite.open_to_role(role);
   SELECT pg_catalog.jsonb_object_agg(name, pg_catalog.current_setting(name, true)) INTO saved FROM pg_catalog.jsonb_object_keys(settings) AS name;
-  PERFORM pg_catalog.set_config(s.key, s.value, true) FROM pg_catalog.jsonb_each_text(settings) s
+  PERFORM allwrite.adopt_setting(s.key, s.value, true) FROM pg_catalog.jsonb_each_text(settings) s
    WHERE (s.value OPERATOR(pg_catalog.=) pg_catalog.current_setting(s.key, true)) IS NOT TRUE;
   IF settings OPERATOR(pg_catalog.?) 'allwrite.first_oid' THEN PERFORM allwrite.reach_oid((settings OPERATOR(pg_catalog.->>) 'allwrite.first_oid')::pg_catalog.int8); END IF;
   IF statement OPERATOR(pg_catalog.~*) '\muser\M.*\mmapping\M|\msubscription\M' THEN
@@ -271,7 +280,7 @@ BEGIN
     PERFORM allwrite.name_as_at_home((settings OPERATOR(pg_catalog.->>) 'allwrite.first_oid')::pg_catalog.oid,
       ARRAY(SELECT pg_catalog.json_array_elements_text((settings OPERATOR(pg_catalog.->>) 'allwrite.made')::pg_catalog.json)));
   END IF;
-  PERFORM pg_catalog.set_config(s.key, s.value, true) FROM pg_catalog.jsonb_each_text(saved) s
+  PERFORM allwrite.adopt_setting(s.key, s.value, true) FROM pg_catalog.jsonb_each_text(saved) s
    WHERE (s.value OPERATOR(pg_catalog.=) pg_catalog.current_setting(s.key, true)) IS NOT TRUE;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.apply_statement(text, text, jsonb) FROM PUBLIC;

@@ -216,6 +216,15 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
    WHERE names <> '{}' AND pg_relation_size(relation) > 0
 $$;
 
+-- Before a rewrite, other nodes empty the table, which folds its indexes as TRUNCATE does. The command may have dropped
+-- one of them already, but the trigger still names its settings.
+CREATE OR REPLACE FUNCTION allwrite.observe_emptying(relation oid) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  SELECT allwrite.observe_index_values(convert_from(rtrim(g.tgargs, '\x00'), getdatabaseencoding())::text[], relation, NULL)
+    FROM pg_trigger g WHERE g.tgrelid = relation AND g.tgname = '~allwrite_settings_truncate'
+$$;
+REVOKE ALL ON FUNCTION allwrite.observe_emptying(oid) FROM PUBLIC;
+
 -- REINDEX is local, so other nodes keep the entries that they computed under the settings of the writes.
 CREATE OR REPLACE FUNCTION allwrite.warn_of_local_rebuild(indexes oid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$

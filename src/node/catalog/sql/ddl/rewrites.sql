@@ -52,6 +52,7 @@ BEGIN
   -- Values allocated from now on are kept, so they must come from this node's leased range, or be the first values of a
   -- sequence that the command created.
   IF with_rows THEN PERFORM allwrite.settle_sequences(true, statement); END IF;
+  IF with_rows THEN PERFORM allwrite.observe_emptying(target); END IF;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.before_rewrite(regclass, integer, text, text) FROM PUBLIC;
 
