@@ -188,6 +188,7 @@ const stepsOfRoute = (draft: Draft, index: number): Step[] => {
   return draft.choose(label, Object.entries(routes)).flatMap(([route, { make }]) =>
     make({
       random: draft.random(label),
+      table: draft.table,
       nodes: draft.nodes,
       port: draft.port(label),
       firstId: 100_000 + index * 10_000,

@@ -6,7 +6,7 @@
  */
 import type { Random } from '../../core/testing/random.ts'
 import type { Form, Port, Statement, Step } from './history.ts'
-import type { Generator, Rows } from './model.ts'
+import type { Generator, Rows, Table } from './model.ts'
 
 /** What the cluster did during one step. */
 export interface Evidence {
@@ -33,6 +33,7 @@ export interface ActionOptions extends Partial<Omit<Rows, 'slot'>> {
 
 export interface RouteContext {
   readonly random: Random
+  readonly table: Table
   readonly nodes: readonly number[]
   /** A random node port, or the cluster endpoint. */
   readonly port: Port
@@ -175,13 +176,13 @@ export const routes: Readonly<Record<string, Route>> = {
     wasTaken: ({ isSpeculative }) => isSpeculative,
   },
   batching: {
-    make: ({ random, nodes, write }) => [
-      {
-        port: random.pick(nodes),
-        form: 'concurrent',
-        statements: times(1.5 * clientCount, (i) => write('concurrent', { client: i % clientCount, among: batchable })),
-      },
-    ],
+    make({ random, table, nodes, write }) {
+      // These statements can conflict if some are forwarded, and a node does not retry one with a large result (docs/multi-node.md).
+      const among = batchable.filter((name) => name !== 'increment' || !table.has('toast'))
+      const port = random.pick(nodes)
+      const statements = times(1.5 * clientCount, (i) => write('concurrent', { client: i % clientCount, among }))
+      return [{ port, form: 'concurrent', statements }]
+    },
     wasTaken: ({ origins, writingRequests }) => origins.length < writingRequests,
   },
   // One of the two nodes is not the table's affinity node.
