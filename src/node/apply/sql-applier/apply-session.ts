@@ -43,6 +43,20 @@ export interface ApplySession {
   untaint(): Promise<void>
 }
 
+/** Sets `wanted` for the transaction. The other built-in settings in `inForce` return to their defaults. */
+const switchSettings = async (client: pg.Client, inForce: Settings, wanted: Settings): Promise<void> => {
+  const usual = Object.entries(rowSettings).filter(([name]) => name in inForce)
+  await client.query(
+    'SELECT allwrite.adopt_setting(name, value, true) FROM pg_catalog.json_each_text($1::pg_catalog.json) AS s (name, value)',
+    [JSON.stringify({ ...Object.fromEntries(usual), ...wanted })],
+  )
+}
+
+const customSettingsOf = (settings: Settings): Settings => {
+  const custom = Object.entries(settings).filter(([name]) => !(name in rowSettings))
+  return custom.length === 0 ? defaultOriginSession.settings : Object.fromEntries(custom)
+}
+
 export const openApplySession = async (client: pg.Client): Promise<ApplySession> => {
   await client.query(sessionSettings)
   let path = defaultOriginSession.path
@@ -56,11 +70,7 @@ export const openApplySession = async (client: pg.Client): Promise<ApplySession>
 
   const use = async (wanted: Settings): Promise<void> => {
     if (wanted === inForce) return
-    const usual = Object.entries(rowSettings).filter(([name]) => name in inForce)
-    await client.query(
-      'SELECT allwrite.adopt_setting(name, value, true) FROM pg_catalog.json_each_text($1::pg_catalog.json) AS s (name, value)',
-      [JSON.stringify({ ...Object.fromEntries(usual), ...wanted })],
-    )
+    await switchSettings(client, inForce, wanted)
     inForce = wanted
   }
 
@@ -91,8 +101,7 @@ export const openApplySession = async (client: pg.Client): Promise<ApplySession>
     async follow(session) {
       await untaint()
       originSettings = session.settings
-      const custom = Object.entries(originSettings).filter(([name]) => !(name in rowSettings))
-      customSettings = custom.length === 0 ? defaultOriginSession.settings : Object.fromEntries(custom)
+      customSettings = customSettingsOf(originSettings)
       originPath = session.path
       await usePath(originPath)
     },

@@ -215,8 +215,9 @@ EXCEPTION WHEN OTHERS THEN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.apply_indexing(regclass, text) FROM PUBLIC;
 
--- Like set_config(), but skips a value that names a missing object. The origin's session keeps such a name after a DROP,
--- and a record's settings may name an object that the record has yet to create. The origin cannot have used it either.
+-- Like set_config(), but skips a value that names a missing object. The origin's session keeps such a name after a
+-- DROP, and a record's settings may name an object that the record has yet to create. The origin cannot have used it
+-- either.
 CREATE OR REPLACE FUNCTION allwrite.adopt_setting(name text, value text, is_local boolean) RETURNS text
 LANGUAGE sql RETURN CASE WHEN CASE lower(name)
     WHEN 'default_text_search_config' THEN pg_input_is_valid(value, 'regconfig')

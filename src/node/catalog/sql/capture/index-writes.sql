@@ -143,7 +143,8 @@ BEGIN
     LEFT JOIN pg_operator o ON o.tableoid = d.classid AND o.oid = d.objid
    WHERE x.stxexprs IS NOT NULL
      AND CASE WHEN d.objid = x.oid OR coalesce(o.oprcode::oid, d.objid) IN (
-                SELECT c.function FROM allwrite.reachable_code(ARRAY(SELECT allwrite.tree_functions(x.stxexprs::text))) c)
+                SELECT c.function
+                  FROM allwrite.reachable_code(ARRAY(SELECT allwrite.tree_functions(x.stxexprs::text))) c)
               THEN allwrite.folded_settings(x.stxexprs::text) <> '{}' END;
   IF NOT FOUND THEN RETURN; END IF;
   RAISE EXCEPTION 'statistics on a constant call that reads a custom parameter are not supported'
@@ -220,7 +221,8 @@ $$;
 -- one of them already, but the trigger still names its settings.
 CREATE OR REPLACE FUNCTION allwrite.observe_emptying(relation oid) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-  SELECT allwrite.observe_index_values(convert_from(rtrim(g.tgargs, '\x00'), getdatabaseencoding())::text[], relation, NULL)
+  SELECT allwrite.observe_index_values(
+           convert_from(rtrim(g.tgargs, '\x00'), getdatabaseencoding())::text[], relation, NULL)
     FROM pg_trigger g WHERE g.tgrelid = relation AND g.tgname = '~allwrite_settings_truncate'
 $$;
 REVOKE ALL ON FUNCTION allwrite.observe_emptying(oid) FROM PUBLIC;
