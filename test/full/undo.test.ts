@@ -106,6 +106,38 @@ test('an undo restores tables of every kind, and can itself be undone', { skip }
   await assertAllEqual(cluster)
 })
 
+test("an undo and a backtrack compute indexes and columns in the session's time zone", { skip }, async () => {
+  const settings = `set timezone = 'Asia/Kolkata'; set datestyle = 'SQL, DMY'; set intervalstyle = sql_standard`
+  await other.query(`${settings}; set enable_seqscan = off; set allwrite.consistency = 'cluster'`)
+  await client.query(settings)
+  await client.query(`
+    create function day_of(at timestamptz) returns date immutable language plpgsql as 'begin return at::date; end';
+    create table visit (id int primary key, at timestamptz, span interval, code int unique, day date generated always as (day_of(at)) stored);
+    create table noted (at timestamptz, span interval);
+    create index on visit (day_of(at));
+    create index on noted (day_of(at))`)
+  await client.query(`
+    insert into visit select g, '2020-03-04 20:00Z', '-1 day +2 hours', g from generate_series(1, 3) g;
+    insert into noted select at, span from visit`)
+  const [start] = await column('select latest_position from allwrite.backtrack_reach()')
+  const before = await checksums(client)
+  const reversals = [undo, () => client.query('select from allwrite.backtrack($1)', [start])]
+  for (const reverse of reversals) {
+    await reverse(
+      await commit(`
+        delete from visit where id = 1;
+        update visit set at = at - interval '1 day' where id = 2;
+        update visit set code = 4 where id = 3;
+        update noted set at = at - interval '1 day'`),
+    )
+    assert.deepEqual(await checksums(client), before)
+    for (const table of ['visit', 'noted'])
+      assert.equal((await other.query(`select from ${table} where day_of(at) = '2020-03-05'`)).rowCount, 3)
+  }
+  await Promise.all([client.query('reset all'), other.query('reset all')])
+  await assertAllEqual(cluster)
+})
+
 test('an undo under concurrent writers gives the same tables as a run that omits the mistake', { skip }, async () => {
   for (const schema of ['live', 'control']) {
     await client.query(`create schema ${schema};

@@ -15,10 +15,11 @@ export const textSettings = {
 /** The same, and the setting that concerns only printing (capture/exact-output.sql). Records must not carry it, because release 0.3.0 lacks it. */
 export const losslessSettings = { ...textSettings, 'allwrite.exact_output': 'on' } as const
 
+const setClausesOf = (settings: readonly (readonly [string, string])[]): string =>
+  settings.map(([name, value]) => `SET ${name} = '${value}'`).join(' ')
+
 /** The same settings as SET clauses for CREATE FUNCTION. */
-export const losslessSetClauses = Object.entries(losslessSettings)
-  .map(([name, value]) => `SET ${name} = '${value}'`)
-  .join(' ')
+export const losslessSetClauses = setClausesOf(Object.entries(losslessSettings))
 
 /**
  * The settings on which functions evaluated for a row may depend despite being declared IMMUTABLE (`at::date` depends
@@ -34,6 +35,14 @@ export const rowSettings = {
   lc_numeric: 'C.UTF-8',
   lc_time: 'C.UTF-8',
 } as const
+
+/**
+ * The SET clauses for a function that writes rows from their lossless text, and prints none. That text parses alike
+ * under all {@link rowSettings}, so they keep the session's values, which the functions of indexes may read.
+ */
+export const parsingSetClauses = setClausesOf(
+  Object.entries(losslessSettings).filter(([name]) => !(name in rowSettings)),
+)
 
 /**
  * SQL for a session's values of these settings. capture.sql compares them with the defaults, which need not be

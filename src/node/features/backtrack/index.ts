@@ -2,6 +2,7 @@
 import { position, type Position } from '../../../core/ids.ts'
 import {
   losslessSetClauses,
+  parsingSetClauses,
   sqlFile,
   type Feature,
   type Query,
@@ -28,12 +29,14 @@ const serve = (host: ServingHost): ServingHooks => {
   return { upcalls: ({ pid }) => [backtracks.enter(pid)] }
 }
 
+const setClauses = { setExact: losslessSetClauses, setParsing: parsingSetClauses }
+
 export const backtrack: Feature = {
   sql: [
-    sqlFile('features/backtrack/schema.sql', { aboutPast, setExact: losslessSetClauses }),
+    sqlFile('features/backtrack/schema.sql', { aboutPast, ...setClauses }),
     sqlFile('features/backtrack/old-rows.sql'),
-    sqlFile('features/backtrack/undo/conditional-writes.sql', { setExact: losslessSetClauses }),
-    sqlFile('features/backtrack/undo/constraints.sql', { setExact: losslessSetClauses }),
+    sqlFile('features/backtrack/undo/conditional-writes.sql', setClauses),
+    sqlFile('features/backtrack/undo/constraints.sql', { setParsing: parsingSetClauses }),
     sqlFile('features/backtrack/undo/undo.sql'),
     sqlFile('features/backtrack/undo/lost-changes.sql'),
   ].join(''),

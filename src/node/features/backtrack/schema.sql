@@ -350,6 +350,13 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.put_back(uuid, jsonb, integer) FROM PUBLIC;
 
+-- Executes part 1, which alone prints values.
+CREATE OR REPLACE FUNCTION allwrite.take_out(request uuid, shape jsonb) RETURNS bigint
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp @setExact@ AS $$
+  SELECT allwrite.put_back(request, shape, 1)
+$$;
+REVOKE ALL ON FUNCTION allwrite.take_out(uuid, jsonb) FROM PUBLIC;
+
 -- Validates all foreign keys from and to these tables, against all of their rows.
 CREATE OR REPLACE FUNCTION allwrite.check_references(tables jsonb) RETURNS void
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -392,7 +399,7 @@ $$;
 REVOKE ALL ON FUNCTION allwrite.is_fresh_transaction() FROM PUBLIC;
 
 CREATE OR REPLACE FUNCTION allwrite.go_back(target jsonb, tables jsonb) RETURNS TABLE (table_name text, inserted bigint, updated bigint, deleted bigint)
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET session_replication_role = replica @setExact@ AS $$
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET session_replication_role = replica @setParsing@ AS $$
 DECLARE
   plan jsonb := allwrite.ask_past(jsonb_build_object('do', 'plan', 'target', target, 'tables', tables));
   wanted jsonb := plan->'tables'; undo jsonb; shape jsonb; part integer; done jsonb := '{}'; what text; met bigint;
@@ -408,7 +415,8 @@ BEGIN
   END LOOP;
   FOR part IN 1 .. 3 LOOP
     FOR shape IN SELECT s FROM jsonb_array_elements(undo->'shapes') s LOOP
-      met := allwrite.put_back((undo->>'request')::uuid, shape, part);
+      met := CASE part WHEN 1 THEN allwrite.take_out((undo->>'request')::uuid, shape)
+                       ELSE allwrite.put_back((undo->>'request')::uuid, shape, part) END;
       IF met IS NOT NULL AND NOT (part = 1 AND shape->>'kind' = 'update') THEN
         what := concat_ws('.', quote_ident(shape->>'schema'), quote_ident(shape->>'table')) || ' ' || (shape->>'kind');
         done := jsonb_set(done, ARRAY[what], to_jsonb(met + coalesce((done->>what)::bigint, 0)));

@@ -182,10 +182,20 @@ BEGIN
   RETURN failed || allwrite.write_or_bisect(statement, request, numbers[half + 1:], places[half + 1:], conflicts_max - cardinality(failed));
 END $$;
 
+-- The same for a DELETE, which prints the values of its rows.
+CREATE OR REPLACE FUNCTION allwrite.delete_or_bisect(
+  statement text, request uuid, numbers integer[], places tid[], conflicts_max integer) RETURNS allwrite.row_match[]
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp @setExact@ AS $$
+  SELECT allwrite.write_or_bisect(statement, request, numbers, places, conflicts_max)
+$$;
+REVOKE ALL ON FUNCTION allwrite.delete_or_bisect FROM PUBLIC;
+
 -- Writes the changes that have no conflict, and returns at most conflicts_max of those that violate a constraint.
 CREATE OR REPLACE FUNCTION allwrite.write_rows(request uuid, matches allwrite.row_match[], conflicts_max integer) RETURNS allwrite.row_match[]
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET session_replication_role = replica SET jit = off @setExact@ AS $$
-DECLARE steps CONSTANT text[] := '{delete, remove, update, reinsert, insert}'; part record; failed allwrite.row_match[] := '{}';
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET session_replication_role = replica SET jit = off @setParsing@ AS $$
+DECLARE
+  steps CONSTANT text[] := '{delete, remove, update, reinsert, insert}';
+  part record; statement text; remaining integer; failed allwrite.row_match[] := '{}';
 BEGIN
   FOR part IN
     WITH tables AS MATERIALIZED (
@@ -200,10 +210,13 @@ BEGIN
        GROUP BY s.step) s
      ORDER BY t.target, array_position(steps, s.step)
   LOOP
-    failed := failed || allwrite.write_or_bisect(allwrite.write_statement(part.target, part.step, ARRAY(
+    statement := allwrite.write_statement(part.target, part.step, ARRAY(
         SELECT DISTINCT k.name FROM unnest(part.numbers) u (number),
-          LATERAL (SELECT jsonb_object_keys(c.wanted) FROM allwrite.row_change c WHERE c.request = write_rows.request AND c.number = u.number) k (name) WHERE part.step IN ('update', 'insert'))),
-      request, part.numbers, part.places, conflicts_max - cardinality(failed));
+          LATERAL (SELECT jsonb_object_keys(c.wanted) FROM allwrite.row_change c WHERE c.request = write_rows.request AND c.number = u.number) k (name) WHERE part.step IN ('update', 'insert')));
+    remaining := conflicts_max - cardinality(failed);
+    failed := failed || CASE WHEN part.step IN ('delete', 'remove')
+      THEN allwrite.delete_or_bisect(statement, request, part.numbers, part.places, remaining)
+      ELSE allwrite.write_or_bisect(statement, request, part.numbers, part.places, remaining) END;
   END LOOP;
   RETURN failed;
 END $$;

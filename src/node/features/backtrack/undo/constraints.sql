@@ -74,7 +74,7 @@ $$;
 
 -- Returns the changes of a request whose rows violate one of these constraints or refer to a skipped key, and forgets the written rows.
 CREATE OR REPLACE FUNCTION allwrite.check_written_rows(request uuid, skipped jsonb) RETURNS SETOF allwrite.row_match
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off @setExact@ AS $$
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off @setParsing@ AS $$
 DECLARE written record; query text;
 BEGIN
   FOR written IN SELECT w.relation, array_agg(DISTINCT w.number) AS numbers FROM allwrite.written_row w WHERE w.request = check_written_rows.request GROUP BY w.relation LOOP
