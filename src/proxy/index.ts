@@ -16,6 +16,7 @@
  * Failure cases:
  * - If no node is eligible, the client gets 57P03. On a pinned endpoint and during a pause, it waits first.
  * - If there are too many connections, the client gets 53300.
+ * - If a failover or a recovery loses commits that its clients may have seen, the proxy ends all sessions (start.ts).
  * - A client that sends nothing is disconnected.
  * - If the cluster's API is unavailable, the last known state stays in effect.
  *
@@ -27,7 +28,8 @@ export type { ClusterSource, ViewListener } from './cluster-client.ts'
 export { parseEndpoint, type EndpointSpec } from './endpoint-spec.ts'
 export { nodeOfProcessId } from './first-packet.ts'
 export { validatePoolSettings, settingFromText, type PoolSettings } from './pool/index.ts'
-export { startProxy, type Proxy, type ProxyOptions } from './process.ts'
+export type { Proxy, ProxyOptions } from './process.ts'
+export { startProxy } from './start.ts'
 export type { PoolStatus, ProxyStatus } from './status.ts'
 export type { Pooling } from './threads/protocol.ts'
 export { lagMaxDefault } from './routes.ts'

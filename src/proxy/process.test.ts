@@ -4,7 +4,7 @@ import { createServer as createHttp, type ServerResponse } from 'node:http'
 import { connect, createServer, type Socket } from 'node:net'
 import { test } from 'node:test'
 import { decodePreamble, preambleBytes } from '../core/preamble.ts'
-import { startProxy } from './process.ts'
+import { startProxy } from './start.ts'
 import { nodeView } from './testing/node-view.ts'
 import type { ClusterView, NodeView, Pin } from './view.ts'
 

@@ -20,6 +20,7 @@ import type { ProxyStatus } from './status.ts'
 import { names, type Pooling, type ProxyService, type ThreadControl, type ThreadOptions } from './threads/protocol.ts'
 import { openSharedEndpoint } from './threads/shared-endpoint.ts'
 import { startProxyThread } from './threads/thread.ts'
+import { lastSharedPosition, type Branch } from './view.ts'
 import { createWriteNodeChoice, rankWriteNodes } from './write-nodes.ts'
 
 export interface ProxyOptions {
@@ -71,12 +72,12 @@ const drainEveryMs = 10
 
 const program = { start: startProxyThread, module: entryPointPath('proxy-thread') }
 
-function threadOptionsOf({ pooling, lagMax, staleMsMax }: ProxyOptions): ThreadOptions {
+function threadOptionsOf({ pooling, lagMax, staleMsMax }: ProxyOptions, progress: CommitProgress): ThreadOptions {
   const fixedKeys = ({ password, sealKey, mockSecret }: Pooling['keys']) => ({ password, sealKey, mockSecret })
   return {
     pooling: pooling && { ...pooling, keys: fixedKeys(pooling.keys) },
     bounds: { ...(lagMax !== undefined && { lagMax }), ...(staleMsMax !== undefined && { staleMsMax }) },
-    progress: new CommitProgress().memory,
+    progress: progress.memory,
   }
 }
 
@@ -90,10 +91,12 @@ async function drain(open: ReadonlySet<OpenEndpoint>, signal: AbortSignal): Prom
 }
 
 /**
- * Starts a proxy. It begins to listen once the cluster's state is known.
+ * Opens a proxy. It begins to listen once the cluster's state is known.
+ * @param onLostCommits called if the nodes no longer have commits that its clients may have seen. The proxy must then be closed.
  * @throws AllwriteError configuration if it cannot listen on an address; unavailable if the API does not respond
  */
-export async function startProxy(options: ProxyOptions): Promise<Proxy> {
+export async function openProxy(options: ProxyOptions, onLostCommits: () => void): Promise<Proxy> {
+  const progress = new CommitProgress()
   const open = new Set<OpenEndpoint>()
   const now = () => performance.now()
   const observed = new ObservedView(now)
@@ -119,7 +122,7 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
   }
   const throttle = createThrottle()
   const count = usableThreads(options.threads ?? 1, options.log)
-  const threads = await startThreads(program, count, threadOptionsOf(options), ({ link }) => {
+  const threads = await startThreads(program, count, threadOptionsOf(options, progress), ({ link }) => {
     link.serve(names.proxy, service)
     link.serve(names.throttle, throttle)
   })
@@ -134,8 +137,12 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
 
   const first = deferred<void>()
   let lost: Error | undefined
+  let branches: readonly Branch[] | undefined
   const unwatch = source.watch({
     onView: (next) => {
+      if (branches && next.branches && progress.seen > lastSharedPosition(branches, next.branches))
+        return onLostCommits()
+      branches = next.branches ?? branches
       if (!observed.isCurrent) options.log('reconnected to the cluster API')
       observed.report(next)
       writer.update(next)

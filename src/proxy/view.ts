@@ -58,6 +58,9 @@ const conflictsSchema = v.object({
   count: lenient.count,
 })
 
+/** A journal that continues its predecessor after a position. */
+const branchSchema = v.object({ name: lenient.text, after: lenient.count })
+
 export const viewSchema = lenient.object({
   nodes: lenient.listOf(nodeSchema),
   pin: pinSchema,
@@ -80,6 +83,8 @@ export const viewSchema = lenient.object({
   region: lenient.optional(v.string()),
   /** The region that holds the journal. It is absent if `region` is. */
   primaryRegion: lenient.optional(v.string()),
+  /** The history of the nodes: the first journal of their generation, and one for each regional failover. Absent if it is unknown. */
+  branches: lenient.optional(v.array(branchSchema)),
 })
 
 /** The writer of pinned endpoints. Epoch 0 means that none has been chosen yet. */
@@ -88,6 +93,7 @@ export type Pin = Readonly<v.InferOutput<typeof pinSchema>>
 export type NodeView = Readonly<v.InferOutput<typeof nodeSchema>>
 /** The number of transactions that lost a conflict on one table, on all nodes since their agents started. */
 export type TableConflicts = Readonly<v.InferOutput<typeof conflictsSchema>>
+export type Branch = Readonly<v.InferOutput<typeof branchSchema>>
 export type ClusterView = Readonly<v.InferOutput<typeof viewSchema>>
 
 export const emptyView: ClusterView = v.parse(viewSchema, {})
@@ -102,6 +108,12 @@ export const topologyOfView = ({ region = '', primaryRegion = region, nodes }: C
 /** Returns the region whose nodes a proxy uses: its own, or the primary region if its own has none. */
 export const regionInUse = ({ region = '', primaryRegion = region, nodes }: ClusterView): string =>
   nodes.some((node) => (node.region ?? region) === region) ? region : primaryRegion
+
+/** Returns the last position that two histories have in common, or Infinity if they are the same. */
+export function lastSharedPosition(one: readonly Branch[], other: readonly Branch[]): number {
+  const isShared = ({ name }: Branch) => [one, other].every((all) => all.some((branch) => branch.name === name))
+  return Math.min(...[...one, ...other].filter((branch) => !isShared(branch)).map(({ after }) => after))
+}
 
 export const parsePin = (value: unknown): Pin => v.parse(pinSchema, value)
 

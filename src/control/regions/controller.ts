@@ -20,7 +20,7 @@ import type { Child } from '../supervisor/child.ts'
 import type { NodeReport } from '../supervisor/node-report.ts'
 import { stopTimeoutsMs } from '../supervisor/stop-timeouts.ts'
 import { convertHistory } from './enter-epoch.ts'
-import { currentEpoch, epochsOf, historyOf, isFailover, regionOf } from './epochs.ts'
+import { currentEpoch, epochsOf, historyOf, isFailover, regionOf, type Epoch } from './epochs.ts'
 import { readRegionState, writeRegionState } from './local-state.ts'
 import { hasEntered, nextStep, roleOf, withNextEpoch } from './protocol.ts'
 import type { JournalRole, LocalState, Peer, RegionReport, Step } from './protocol.ts'
@@ -104,6 +104,11 @@ export class RegionController {
   /** Names the history to which this machine's nodes belong. It is empty before the first failover. */
   get history(): string {
     return historyOf(this.#stored?.epochs ?? [])
+  }
+
+  /** The failovers that led to that history. */
+  get failovers(): readonly Epoch[] {
+    return this.#stored?.epochs.filter(isFailover) ?? []
   }
 
   /** True while the journal moves from this machine's files into etcd. It cannot be sealed then. */

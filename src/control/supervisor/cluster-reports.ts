@@ -12,6 +12,7 @@ import {
   type WriteNodes,
 } from '../../core/write-nodes.ts'
 import { newerPin, type ClusterView, type Pin } from '../../proxy/index.ts'
+import { generationStart } from '../../backup/history/history.ts'
 import type { createClusterBackups } from '../backups/index.ts'
 import { urlsOf } from '../data-dir/cluster-dir.ts'
 import { clusterView } from '../http/cluster-view.ts'
@@ -186,11 +187,19 @@ export class ClusterReports {
       judge: (nodes) => this.#detector.judge(nodes, performance.now()),
       // A remote proxy can commit while it has no channel to this supervisor, so a token is enough to count.
       hasOneProxy: machines.others.length === 0 && this.#sources.proxies.tokens.verifiers.length === 0,
+      branches: this.#branches(),
       pin: this.#pin(),
       writeNodes: this.#writeNodes(),
       paused: this.#sources.isPaused(),
       tls: options.tlsCert !== null,
     })
+  }
+
+  #branches(): ClusterView['branches'] {
+    const { lineage, regions } = this.#parts.machines
+    if (lineage === undefined) return undefined
+    const branches = [generationStart(lineage), ...regions.controller.failovers]
+    return branches.map(({ identity, after }) => ({ name: identity.slice(-16), after }))
   }
 
   metrics(): string {

@@ -8,10 +8,10 @@ import { SharedNumbers } from '../../../threads/shared-numbers.ts'
 import { minPositionMessage } from '../../../wire/pgwire/messages.ts'
 
 export class CommitProgress {
-  readonly #shared: SharedNumbers<'position' | 'node'>
+  readonly #shared: SharedNumbers<'position' | 'node' | 'seen'>
 
   constructor(memory?: SharedArrayBuffer) {
-    this.#shared = new SharedNumbers(['position', 'node'], memory)
+    this.#shared = new SharedNumbers(['position', 'node', 'seen'], memory)
   }
 
   get memory(): SharedArrayBuffer {
@@ -26,6 +26,15 @@ export class CommitProgress {
   /** The node that acknowledged it, or a commit at nearly the same time. It is only a hint for routing. */
   get node(): number {
     return this.#shared.get('node')
+  }
+
+  /** The newest position whose changes any client may have seen. */
+  get seen(): number {
+    return Math.max(this.position, this.#shared.get('seen'))
+  }
+
+  see(position: number): void {
+    this.#shared.raise('seen', position)
   }
 
   /** Call it before the client can see the acknowledgement. */

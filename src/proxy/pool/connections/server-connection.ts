@@ -107,6 +107,7 @@ export class ServerConnection {
   #hasPlaced = false
   /** The address that the agent has last been sent. */
   #addressMessage: Buffer | undefined
+  readonly #progress: CommitProgress | undefined
   readonly #position: VisiblePosition | undefined
   readonly #onEvent: ConnectionOptions['onEvent']
   /** The last announcement, and the number of responses that preceded it. */
@@ -126,6 +127,7 @@ export class ServerConnection {
     const { position, acceptsPlacement, isCurrent } = takeAgentGreeting(this.reported)
     this.acceptsPlacement = acceptsPlacement
     this.acceptsClaims = isCurrent
+    this.#progress = progress
     if (progress && position !== undefined) this.#position = new VisiblePosition(progress, this.target.node, position)
     // A borrower that releases the connection on its last message must still be woken to flush its output.
     let reader: Borrower | undefined
@@ -322,6 +324,7 @@ export class ServerConnection {
     const { position, announcement, event } = report
     this.counted = report.commits ?? this.counted
     this.visible = Math.max(report.visible ?? this.visible, position ?? 0)
+    if (report.visible !== undefined) this.#progress?.see(report.visible)
     if (position !== undefined) this.#position?.update(position)
     if (announcement) this.#announcement = { ...announcement, received: this.exchange.received }
     if (report.sequenceValues !== undefined) this.backend.sequencesUsed = true
