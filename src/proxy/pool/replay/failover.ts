@@ -17,7 +17,7 @@ import { borrowConnection, whileWaiting } from '../session/borrow.ts'
 import { sqlOfFrame } from '../routing/frame-sql.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { frontend, isCopy } from '../session/frames.ts'
-import { ReplayComparison, type NoReplayReason, type RecordedRequest } from './recording.ts'
+import { ReplayComparison, summaryOf, type NoReplayReason, type RecordedRequest } from './recording.ts'
 import { locksLost, lose, openFailed } from './lost-transaction.ts'
 import { reportCommitted } from './committed.ts'
 import { Restorer } from './restorer.ts'
@@ -159,6 +159,9 @@ async function decide(
   if (await reportIfCommitted(session, server)) return 'committed'
   session.transaction.comparison = undefined
   if (server.crashSignal !== undefined) return crashError(server.crashSignal)
+  // The client knows that the request has failed. If its replay succeeded, it would commit before the pool could compare the responses.
+  if (request?.view.hasError && (session.status === Status.idle || summaryOf(request, session.state).mayCommit))
+    recording.forbid('failed request')
   if (recording.lost) return notReplayableError(recording.noReplayReason)
   if (session.transaction.losses > lossesMax || (request && request.losses > lossesOfRequestMax)) return suspectError()
   session.transaction.changes.clear()

@@ -1,5 +1,5 @@
 /** A client keeps its place in the protocol, wherever in a request its node dies. */
-import { equal, match } from 'node:assert/strict'
+import { deepEqual, equal, match } from 'node:assert/strict'
 import { once } from 'node:events'
 import { test } from 'node:test'
 import { deferred } from '../../../core/deferred.ts'
@@ -97,6 +97,23 @@ test('if a batch with a Query fails before that Query, it has one ReadyForQuery'
   const dies: Script = (text) => (text === 'INSERT a' ? 'die' : undefined)
   const differs: Script = (text) => (text === 'UPDATE t' ? commandComplete('UPDATE 2') : undefined)
   equal(await responsesTo(messages, dies, differs), 'CZCZ12EZ')
+})
+
+test('if a node dies between an error and its ReadyForQuery, the failed request is not run again', async () => {
+  const failsAndDies: Script = (text, session) => {
+    if (!text.startsWith('INSERT a')) return undefined
+    session.send(errorResponse({ severity: 'ERROR', sqlState: '23505', message: 'duplicate key' }))
+    return 'die'
+  }
+  const repeated: string[] = []
+  const succeeds: Script = (text) => void (text.startsWith('INSERT a') && repeated.push(text))
+  const responses = [
+    await responsesTo([query('INSERT a')], failsAndDies, succeeds),
+    await responsesTo([...run('INSERT a'), sync], failsAndDies, succeeds),
+    await responsesTo([query('BEGIN'), query('INSERT a; COMMIT')], failsAndDies, succeeds),
+  ]
+  deepEqual(repeated, [])
+  deepEqual(responses, ['EZ', '12EZ', 'CZEZ'])
 })
 
 test('if a node dies after a COPY has failed, the request has one error and one ReadyForQuery', async () => {
