@@ -17,7 +17,7 @@ test('batched and forwarded statements have the same effect as on one PostgreSQL
   assertRoutesTaken(await assertNoDifference(context, { nodes: 2, histories: 5, only, omit: ['restore'] }), routes)
 })
 
-test('a backtrack has the same effect as a rollback on one PostgreSQL server', { skip }, async (context) => {
+test('an undo and a backtrack have the effect of a rollback on one PostgreSQL server', { skip }, async (context) => {
   const only = ['backtrack']
   assertRoutesTaken(await assertNoDifference(context, { nodes: 2, histories: 6, only, omit: ['restore', 'cdc'] }), only)
 })

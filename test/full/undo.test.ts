@@ -138,6 +138,70 @@ test("an undo and a backtrack compute indexes and columns in the session's time 
   await assertAllEqual(cluster)
 })
 
+test('an undo and a backtrack fail if a generated column would not get its earlier value', { skip }, async () => {
+  const inZone = (zone: string, sql: string): string => `set timezone = '${zone}'; ${sql}`
+  await client.query(`
+    create function local_day(at timestamptz) returns date immutable language plpgsql as 'begin return at::date; end';
+    create table stay (id int primary key, at timestamptz, note text, day date generated always as (local_day(at)) stored);
+    create table loose_stay (like stay including generated);
+    create table watched_stay (like stay including all);
+    create trigger unchanged before update on watched_stay for each row execute function suppress_redundant_updates_trigger()`)
+  for (const table of ['stay', 'loose_stay', 'watched_stay'])
+    await client.query(inZone('Asia/Tokyo', `insert into ${table} values (1, '2020-03-04 20:00Z')`))
+  const before = await checksums(client)
+  const mistakes = [
+    inZone('Asia/Tokyo', 'delete from stay'),
+    inZone('Asia/Tokyo', `update stay set at = at + interval '1 day'`),
+    inZone('Asia/Tokyo', `update stay set at = at + interval '5 hours'`), // the day stays
+    inZone('UTC', 'update stay set at = at'), // only the day changes
+    inZone('Asia/Tokyo', `update loose_stay set at = at + interval '5 hours'`),
+    inZone('Asia/Tokyo', `update watched_stay set note = 'x'`), // with such a trigger, every UPDATE computes the day
+  ]
+  for (const mistake of mistakes) {
+    for (const isUndo of [true, false]) {
+      const [start] = await column('select latest_position from allwrite.backtrack_reach()')
+      const id = await commit(mistake)
+      const reverse = `select from allwrite.${isUndo ? `undo('${id}')` : `backtrack('${String(start)}')`}`
+      await client.query(`set timezone = 'UTC'`)
+      const { message, detail } = await errorOf(client.query(reverse))
+      assert.match(`${message} ${detail}`, /generated column "day" .* would get another value/, mistake)
+      await client.query(`set timezone = 'Asia/Tokyo'`)
+      await client.query(reverse)
+      assert.deepEqual(await checksums(client), before, mistake)
+    }
+  }
+  await undo(await commit(inZone('UTC', `update stay set note = 'x'`)))
+  assert.deepEqual(await column('select day::text from stay'), ['2020-03-05'], 'another column needs no setting')
+  await client.query('reset all')
+})
+
+test('an undo finds rows through the index of a primary key of any collation or domain', { skip }, async () => {
+  await client.query(`
+    create collation any_case (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+    create domain in_tokyo as text check (current_setting('timezone') = 'Asia/Tokyo');
+    set timezone = 'Asia/Tokyo'`)
+  for (const [n, type] of ['text', 'varchar(9) collate "und-x-icu"', 'text collate any_case', 'in_tokyo'].entries()) {
+    await client.query(`create table named_${n} (name ${type} primary key, v int)`)
+    await client.query(`insert into named_${n} select 'a' || g, g from generate_series(1, 1000) g; analyze named_${n}`)
+    const before = await rowsOf(`named_${n}`)
+    const mistake = `update named_${n} set name = upper(name) where v = 1; update named_${n} set v = 0 where v <= 50`
+    const id = await commit(mistake)
+    const scans = async (): Promise<number> =>
+      Number((await column(`select pg_stat_get_xact_numscans('named_${n}'::regclass)`))[0])
+    await client.query('begin')
+    const scansBefore = await scans()
+    await undo(id)
+    assert.ok((await scans()) - scansBefore < 10, `${type}: the table is not scanned for each row`)
+    await client.query('commit')
+    assert.deepEqual(await rowsOf(`named_${n}`), before, type)
+    const [start] = await column('select latest_position from allwrite.backtrack_reach()')
+    await client.query(`${mistake}; insert into named_${n} values ('new')`)
+    await client.query('select from allwrite.backtrack($1)', [start])
+    assert.deepEqual(await rowsOf(`named_${n}`), before, type)
+  }
+  await client.query('reset all')
+})
+
 test('an undo under concurrent writers gives the same tables as a run that omits the mistake', { skip }, async () => {
   for (const schema of ['live', 'control']) {
     await client.query(`create schema ${schema};

@@ -6,6 +6,7 @@
  *
  * @module
  */
+import type { Client } from 'pg'
 import { startArchive, type Archive } from './archive.ts'
 import { compareChanges, createSlot } from './change-stream.ts'
 import { compareCatalogs, compareContents, compareLookups } from './compare.ts'
@@ -72,6 +73,18 @@ const runRequests = async ({ environment, onCluster, onPlain, tally }: Run, step
   return actual
 }
 
+/** Undoes the transactions after a position, and returns the position of the last. Does nothing if there is none, or if one has called `setval()`. */
+const undoAfter = async (admin: Client, position: number): Promise<number | undefined> => {
+  const [[ids, last] = []] = await rowsOf(
+    admin,
+    `SELECT string_agg(id, ','), max(position) FROM allwrite.find_transactions(since => '${position}')
+      WHERE position > ${position} HAVING bool_and(kinds <@ '{insert,update,delete}')`,
+  )
+  if (ids == null) return undefined
+  await admin.query(`SELECT FROM allwrite.undo('${ids}')`)
+  return Number(last)
+}
+
 const runAndBacktrack = async (run: Run, step: Step): Promise<Outcome[]> => {
   // This session needs the history's settings, because the table's expressions may read them.
   const admin = await run.onCluster.clientOf(step, clientCount)
@@ -79,6 +92,12 @@ const runAndBacktrack = async (run: Run, step: Step): Promise<Outcome[]> => {
   const [position] = (await rowsOf(admin, 'SELECT latest_position FROM allwrite.backtrack_reach()')).flat()
   const outcomes = await runRequests(run, step)
   await (await run.onPlain.clientOf(step)).query('ROLLBACK')
+  const undone = await undoAfter(admin, Number(position))
+  if (undone !== undefined) {
+    await compareContents(run.environment.plain, run.environment.nodes)
+    // Undoing the undo leaves the same work for the backtrack.
+    await undoAfter(admin, undone)
+  }
   await admin.query(`SELECT FROM allwrite.backtrack('${position}')`)
   return outcomes
 }

@@ -23,7 +23,8 @@ export interface Statement {
  * - `string`: as one simple query.
  * - `do`: as one DO block. `procedure`: as one DO block that commits after each statement.
  * - `concurrent`: from several clients at once. The statements of different clients commute.
- * - `backtrack`: in an explicit transaction, which the cluster commits and backtracks and the plain server rolls back.
+ * - `backtrack`: in an explicit transaction, which the plain server rolls back. The cluster commits it, undoes it,
+ *   undoes that, and backtracks.
  */
 export type Form =
   | 'autocommit'
@@ -110,7 +111,7 @@ const formatStep = (step: Step): string => {
     ...(snapshotOn === undefined ? [] : [`while n${snapshotOn} holds an old snapshot`]),
     ...(step.contended ? ['while table t is contended'] : []),
     ...(form === 'concurrent' ? ['all clients at once'] : []),
-    ...(form === 'backtrack' ? ['then backtrack to the position before BEGIN'] : []),
+    ...(form === 'backtrack' ? ['then undo it, undo that, and backtrack to the position before BEGIN'] : []),
   ]
   const body =
     form === 'string'

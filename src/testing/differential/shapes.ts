@@ -117,6 +117,18 @@ export const keys: Shapes = {
       return { ...primaryKey(unique('k', 'id')), columns: [{ name: 'k', definition: type, value: oneOf(values) }] }
     },
   },
+  'collated-key': {
+    make: ({ unique, random }) => ({
+      ...primaryKey(unique('k', 'id')),
+      columns: [
+        {
+          name: 'k',
+          definition: `text COLLATE ${random.pick(['"C"', 'pg_unicode_fast', 'unicode'])}`,
+          value: oneOf([`'a'`, `'A'`, `'ß'`]),
+        },
+      ],
+    }),
+  },
   'deferrable-key': {
     make: ({ unique, random }) =>
       primaryKey(unique('id'), random.pick([' DEFERRABLE', ' DEFERRABLE INITIALLY DEFERRED'])),
@@ -147,7 +159,7 @@ export const keys: Shapes = {
 
 /** Returns true if `t` has a primary key that can be its replica identity. */
 export const hasPrimaryKey = ({ has }: Pick<Table, 'has'>): boolean =>
-  ['primary-key', 'composite-key', 'toasted-key'].some(has)
+  ['primary-key', 'composite-key', 'collated-key', 'toasted-key'].some(has)
 
 export const columnTypes: Shapes = Object.fromEntries(
   Object.entries(samples).map(([name, element]): [string, Shape] => [

@@ -33,6 +33,7 @@ const setClauses = { setExact: losslessSetClauses, setParsing: parsingSetClauses
 
 export const backtrack: Feature = {
   sql: [
+    sqlFile('features/backtrack/columns.sql'),
     sqlFile('features/backtrack/schema.sql', { aboutPast, ...setClauses }),
     sqlFile('features/backtrack/old-rows.sql'),
     sqlFile('features/backtrack/undo/conditional-writes.sql', setClauses),

@@ -114,28 +114,16 @@ CREATE OR REPLACE FUNCTION allwrite.use_journal_path(wanted boolean) RETURNS tex
 LANGUAGE sql VOLATILE RETURN set_config('search_path', CASE WHEN wanted THEN 'pg_catalog, public, pg_temp' ELSE 'pg_catalog, pg_temp' END, true);
 REVOKE ALL ON FUNCTION allwrite.use_journal_path(boolean) FROM PUBLIC;
 
--- Returns the cast that turns a value's text back into the value. Casting text to regclass looks up a name instead, and rejects a number.
-CREATE OR REPLACE FUNCTION allwrite.past_cast(type oid, modifier integer) RETURNS text
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  WITH RECURSIVE chain (oid) AS (SELECT type UNION ALL SELECT t.typbasetype FROM chain JOIN pg_type t USING (oid) WHERE t.typbasetype <> 0)
-  SELECT concat(CASE WHEN 'regclass'::regtype IN (SELECT oid FROM chain) THEN 'bpchar::' END, format_type(type, modifier))
-$$;
-REVOKE ALL ON FUNCTION allwrite.past_cast(oid, integer) FROM PUBLIC;
-
 -- The primary key's columns, in the table's order. base_type has no domain and no modifier, so a cast to it neither truncates nor rounds.
 -- has_one_text is true if equal values always have the same text.
 CREATE OR REPLACE FUNCTION allwrite.past_key(target regclass)
 RETURNS TABLE (number bigint, name name, type text, base_type text, collate_clause text, has_one_text boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT row_number() OVER (ORDER BY a.attnum), a.attname, format_type(a.atttypid, a.atttypmod), allwrite.past_cast(base.oid, -1),
-         CASE WHEN c.oid IS NULL THEN '' ELSE concat(' COLLATE ', c.oid::regcollation) END,
-         base.oid = ANY ('{int2,int4,int8,oid,bool,uuid,bytea,date,timestamp,timestamptz,text,varchar}'::regtype[]) AND c.collisdeterministic IS NOT FALSE
+  SELECT row_number() OVER (ORDER BY a.attnum), a.attname, format_type(a.atttypid, a.atttypmod), allwrite.past_cast(base.type, -1), allwrite.collate_clause(a.attcollation),
+         base.type = ANY ('{int2,int4,int8,oid,bool,uuid,bytea,date,timestamp,timestamptz,text,varchar}'::regtype[]) AND c.collisdeterministic IS NOT FALSE
     FROM pg_constraint k JOIN pg_attribute a ON a.attrelid = k.conrelid AND a.attnum = ANY (k.conkey)
     LEFT JOIN pg_collation c ON c.oid = a.attcollation
-    CROSS JOIN LATERAL (
-      WITH RECURSIVE chain AS (SELECT t.oid, t.typbasetype FROM pg_type t WHERE t.oid = a.atttypid
-                               UNION ALL SELECT t.oid, t.typbasetype FROM chain JOIN pg_type t ON t.oid = chain.typbasetype)
-      SELECT chain.oid FROM chain WHERE chain.typbasetype = 0) base
+    CROSS JOIN allwrite.base_of(a.atttypid, a.atttypmod) base
    WHERE k.conrelid = target AND k.contype = 'p' ORDER BY a.attnum
 $$;
 REVOKE ALL ON FUNCTION allwrite.past_key(regclass) FROM PUBLIC;
@@ -243,13 +231,15 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.lock_for_past(jsonb) FROM PUBLIC;
 
--- Returns the condition that matches the table row "o" to the staged row "p". It uses the primary key's equality
--- operators, so it works for any key type.
+-- Returns the condition that matches the table row "o" to the staged row "p". It uses the primary key's equality operators and collations, so it
+-- works for any key type and can use the index. It does not check the constraints of a domain, which an existing key need not satisfy.
 CREATE OR REPLACE FUNCTION allwrite.past_condition(target regclass, keys jsonb) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT string_agg(format('o.%I OPERATOR(%I.%s) p."row"[%s]::%s', a.attname, n.nspname, e.oprname, k.number, allwrite.past_cast(a.atttypid, a.atttypmod)), ' AND ')
+  SELECT string_agg(format('o.%I OPERATOR(%I.%s) p."row"[%s]::%s%s', a.attname, n.nspname, e.oprname, k.number,
+                           allwrite.past_cast(base.type, base.modifier), allwrite.collate_clause(a.attcollation)), ' AND ')
     FROM jsonb_array_elements_text(keys) WITH ORDINALITY k (name, number)
     JOIN pg_attribute a ON a.attrelid = target AND a.attname = k.name
+    CROSS JOIN allwrite.base_of(a.atttypid, a.atttypmod) base
     JOIN pg_index i ON i.indrelid = target AND i.indisprimary
     JOIN LATERAL (SELECT i.indclass[s] AS class FROM generate_series(0, i.indnkeyatts - 1) s WHERE i.indkey[s] = a.attnum) x ON true
     JOIN pg_opclass c ON c.oid = x.class
@@ -257,14 +247,6 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     JOIN pg_operator e ON e.oid = m.amopopr JOIN pg_namespace n ON n.oid = e.oprnamespace
 $$;
 REVOKE ALL ON FUNCTION allwrite.past_condition(regclass, jsonb) FROM PUBLIC;
-
--- Lists the assignable columns, each with the cast to its type and an expression for its value as text.
-CREATE OR REPLACE FUNCTION allwrite.past_columns(target regclass) RETURNS TABLE (name name, text text, type text, always boolean)
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT a.attname, format('CASE WHEN pg_catalog.num_nulls(o.%1$I) = 0 THEN pg_catalog.concat(o.%1$I) END', a.attname), allwrite.past_cast(a.atttypid, a.atttypmod), a.attidentity = 'a'
-    FROM pg_attribute a WHERE a.attrelid = target AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = '' ORDER BY a.attnum
-$$;
-REVOKE ALL ON FUNCTION allwrite.past_columns(regclass) FROM PUBLIC;
 
 -- For the console: the position of a target, the number of rows that a backtrack to it would change, and the first of those rows
 -- (differences.ts) with their current values.
@@ -283,8 +265,8 @@ BEGIN
     IF present IS NULL AND difference->>'action' <> 'insert' THEN
       SELECT jsonb_agg(k.key), array_agg(k.value) INTO names, texts FROM jsonb_each_text(difference->'key') k;
       statement := (SELECT format('SELECT jsonb_object(%L::text[], ARRAY[%s]::text[]) FROM ONLY %s o, (SELECT $1 AS "row") p WHERE %s',
-                             coalesce(array_agg(c.name), '{}'), string_agg(c.text, ', '), qualified::regclass, allwrite.past_condition(qualified::regclass, names))
-                 FROM allwrite.past_columns(qualified::regclass) c);
+                             coalesce(array_agg(c.name), '{}'), string_agg(c.as_text, ', '), qualified::regclass, allwrite.past_condition(qualified::regclass, names))
+                 FROM allwrite.row_columns(qualified::regclass) c WHERE c.assignable);
       PERFORM allwrite.use_journal_path(true);
       EXECUTE statement INTO present USING texts;
       PERFORM allwrite.use_journal_path(false);
@@ -301,11 +283,12 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   target regclass := format('%I.%I', shape->>'schema', shape->>'table')::regclass;
   number integer := shape->'number'; kind text := shape->>'kind'; keys jsonb := shape->'keys'; columns jsonb := shape->'columns';
-  first integer := jsonb_array_length(keys); statement text; met bigint;
+  first integer := jsonb_array_length(keys); statement text; checks text; met bigint;
   condition text := allwrite.past_condition(target, keys);
-  -- Unique values can move from one row to another. Such rows are deleted first, and reinserted after all deletes.
+  -- Unique values can move from one row to another, and an UPDATE cannot assign an identity or a generated column. Such rows are deleted first, and
+  -- reinserted after all deletes.
   apart boolean := kind = 'update' AND (EXISTS (SELECT FROM pg_index i WHERE i.indrelid = target AND (i.indisunique AND NOT i.indisprimary OR i.indisexclusion))
-    OR EXISTS (SELECT FROM allwrite.past_columns(target) c WHERE c.always AND columns ? c.name::text));
+    OR columns ?| ARRAY(SELECT a.attname::text FROM pg_attribute a WHERE a.attrelid = target AND a.attidentity = 'a' UNION SELECT c.name FROM allwrite.computed_columns(target) c));
 BEGIN
   IF part = 1 AND kind = 'delete' AND condition IS NULL THEN
     -- Without a primary key, it does not matter which of several identical rows is deleted.
@@ -321,27 +304,33 @@ BEGIN
     statement := format($sql$
       WITH gone AS (DELETE FROM ONLY %s o USING allwrite.past_row p WHERE p.request = $1 AND p.shape = $2 AND %s RETURNING ARRAY[%s]::text[] AS "row")
       INSERT INTO allwrite.past_row (request, shape, "row") SELECT $1, -1 - $2, gone."row" FROM gone$sql$, target, condition,
-      (SELECT string_agg(CASE WHEN k.number IS NULL THEN c.text ELSE format('p."row"[%s]', first + k.number) END, ', ')
-         FROM allwrite.past_columns(target) c LEFT JOIN jsonb_array_elements_text(columns) WITH ORDINALITY k (name, number) ON k.name = c.name));
+      (SELECT string_agg(CASE WHEN k.number IS NULL THEN c.as_text ELSE format('p."row"[%s]', first + k.number) END, ', ' ORDER BY c.ordinality)
+         FROM allwrite.row_columns(target) WITH ORDINALITY c LEFT JOIN jsonb_array_elements_text(columns) WITH ORDINALITY k (name, number) USING (name)));
   ELSIF part = 2 AND kind = 'update' AND NOT apart THEN
-    statement := format('UPDATE ONLY %s o SET %s FROM allwrite.past_row p WHERE p.request = $1 AND p.shape = $2 AND %s', target,
-      (SELECT string_agg(format('%I = p."row"[%s]::%s', c.name, first + k.number, c.type), ', ')
-         FROM allwrite.past_columns(target) c JOIN jsonb_array_elements_text(columns) WITH ORDINALITY k (name, number) ON k.name = c.name), condition);
-  ELSIF part = 3 AND apart THEN
-    number := -1 - number;
-    statement := (SELECT format('INSERT INTO %s (%s) OVERRIDING SYSTEM VALUE SELECT %s FROM allwrite.past_row p WHERE p.request = $1 AND p.shape = $2', target,
-        string_agg(quote_ident(c.name), ', ' ORDER BY c.ordinality), string_agg(format('p."row"[%s]::%s', c.ordinality, c.type), ', ' ORDER BY c.ordinality))
-      FROM allwrite.past_columns(target) WITH ORDINALITY c);
-  ELSIF part = 3 AND kind = 'insert' THEN
-    statement := (SELECT format('INSERT INTO %s (%s) OVERRIDING SYSTEM VALUE SELECT %s FROM allwrite.past_row p WHERE p.request = $1 AND p.shape = $2', target,
-        string_agg(quote_ident(c.name), ', '), string_agg(format('p."row"[%s]::%s', k.number, c.type), ', '))
-      FROM allwrite.past_columns(target) c JOIN jsonb_array_elements_text(columns) WITH ORDINALITY k (name, number) ON k.name = c.name);
-  ELSE
-    RETURN NULL;
+    SELECT format('UPDATE ONLY %s o SET %s FROM allwrite.past_row p WHERE p.request = $1 AND p.shape = $2 AND %s', target,
+                  string_agg(format('%I = p."row"[%s]::%s', c.name, first + k.number, c.type), ', '), condition) INTO statement
+      FROM allwrite.row_columns(target) c JOIN jsonb_array_elements_text(columns) WITH ORDINALITY k (name, number) USING (name) WHERE c.assignable HAVING count(*) > 0;
+    checks := (SELECT string_agg(format('allwrite.require_value(%L::oid, %L, o.%2$I, old.%2$I)', target::oid, c.name), ', ') FROM allwrite.computed_columns(target) c);
+  ELSIF part = 3 AND (apart OR kind = 'insert') THEN
+    IF apart THEN
+      number := -1 - number;
+      columns := (SELECT jsonb_agg(c.name ORDER BY c.ordinality) FROM allwrite.row_columns(target) WITH ORDINALITY c);
+    END IF;
+    -- Unlike INSERT, MERGE can return a column of its source.
+    SELECT format('MERGE INTO ONLY %s o USING (SELECT p."row" FROM allwrite.past_row p WHERE p.request = $1 AND p.shape = $2) p ON false WHEN NOT MATCHED THEN INSERT %s', target,
+                  coalesce('(' || string_agg(quote_ident(c.name), ', ') || ') OVERRIDING SYSTEM VALUE VALUES (' || string_agg(format('p."row"[%s]::%s', k.number, c.type), ', ') || ')', 'DEFAULT VALUES'))
+      INTO statement FROM allwrite.row_columns(target) c JOIN jsonb_array_elements_text(columns) WITH ORDINALITY k (name, number) USING (name) WHERE c.assignable;
+    checks := (SELECT string_agg(format('allwrite.require_value(%L::oid, %L, o.%2$I, p."row"[%s]::%s)', target::oid, c.name, k.number, c.type), ', ')
+                 FROM allwrite.computed_columns(target) c JOIN jsonb_array_elements_text(columns) WITH ORDINALITY k (name, number) USING (name));
   END IF;
+  IF statement IS NULL THEN RETURN NULL; END IF;
   PERFORM allwrite.use_journal_path(true);
-  EXECUTE statement USING request, number;
-  GET DIAGNOSTICS met = ROW_COUNT;
+  IF checks IS NULL THEN
+    EXECUTE statement USING request, number;
+    GET DIAGNOSTICS met = ROW_COUNT;
+  ELSE
+    EXECUTE format('WITH written AS (%s RETURNING %s) SELECT pg_catalog.count(*) FROM written', statement, checks) INTO met USING request, number;
+  END IF;
   PERFORM allwrite.use_journal_path(false);
   IF met <> (SELECT count(*) FROM allwrite.past_row p WHERE p.request = put_back.request AND p.shape = number) THEN
     RAISE EXCEPTION 'rows of table % do not match the journal', target USING ERRCODE = 'XX000';
@@ -428,7 +417,8 @@ BEGIN
   RAISE NOTICE 'once this backtrack has committed, going back to position % undoes it', undo->'at';
   RETURN QUERY
     SELECT t.name, coalesce((done->>(t.name || ' insert'))::bigint, 0), coalesce((done->>(t.name || ' update'))::bigint, 0), coalesce((done->>(t.name || ' delete'))::bigint, 0)
-      FROM (SELECT DISTINCT concat_ws('.', quote_ident(s->>'schema'), quote_ident(s->>'table')) AS name FROM jsonb_array_elements(undo->'shapes') s) t ORDER BY 1;
+      FROM (SELECT DISTINCT concat_ws('.', quote_ident(s->>'schema'), quote_ident(s->>'table')) AS name FROM jsonb_array_elements(undo->'shapes') s) t
+     WHERE done ?| ARRAY[t.name || ' insert', t.name || ' update', t.name || ' delete'] ORDER BY 1;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.go_back(jsonb, jsonb) FROM PUBLIC;
 

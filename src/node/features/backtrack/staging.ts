@@ -43,7 +43,7 @@ export interface TableUndo {
   readonly net: NetChanges
   /** The primary key's columns, or undefined if the table has none. */
   readonly keys: ReadonlySet<string> | undefined
-  /** Stored generated columns, which the server computes. */
+  /** Stored generated columns. The server computes them, and compares the results with the staged values. */
   readonly generated: ReadonlySet<string>
 }
 
@@ -57,14 +57,13 @@ export const stageCompensatingChanges = (
   /**
    * Returns a lookup of shapes by kind and columns. It tries the kind's last shape first, because most rows share it.
    */
-  const shapesOf = ({ relation, keys, generated }: TableUndo): ((undo: CompensatingChange) => Known) => {
+  const shapesOf = ({ relation, keys }: TableUndo): ((undo: CompensatingChange) => Known) => {
     const { schema, name: table, columns } = relation
     const known = new Map<string, Known>()
     const last: Partial<Record<CompensatingChange['kind'], Known>> = {}
-    const isComputed = columns.map(({ name }) => generated.has(name))
     const isKey = columns.map(({ name }) => keys?.has(name) === true)
     const isGiven = (undo: CompensatingChange, i: number): boolean =>
-      undo.kind !== 'delete' && undo.old[i] !== undefined && !isComputed[i] && !(undo.kind === 'update' && isKey[i])
+      undo.kind !== 'delete' && undo.old[i] !== undefined && !(undo.kind === 'update' && isKey[i])
     return (undo) => {
       const before = last[undo.kind]
       if (before?.isGiven.every((given, i) => given === isGiven(undo, i)) === true) return before
@@ -99,7 +98,7 @@ export const stageCompensatingChanges = (
       const shapeOf = shapesOf(table)
       for (const undo of table.net.undo()) {
         const { number, columnIndexes } = shapeOf(undo)
-        // The update has no assignable column.
+        // The table has only key columns.
         if (undo.kind === 'update' && columnIndexes.length === 0) continue
         let values = ''
         if (undo.kind !== 'insert') for (const value of undo.key) values += `,${element(value)}`

@@ -26,14 +26,6 @@ REVOKE ALL ON allwrite.row_change, allwrite.written_row FROM PUBLIC;
 -- Only its row type is used. Dumps omit the tables of this schema, but not its composite types (catalog/extension-members.ts).
 CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.row_match (number integer, place tid, conflict text, present jsonb);
 
--- Lists the stored columns. as_text prints the value of row "o". The type has no modifier, so that a value that is too long is not truncated.
-CREATE OR REPLACE FUNCTION allwrite.row_columns(target regclass) RETURNS TABLE (name text, as_text text, type text, assignable boolean)
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT a.attname::text, format('(CASE WHEN pg_catalog.num_nulls(o.%1$I) = 0 THEN pg_catalog.concat(o.%1$I) END COLLATE pg_catalog."C")', a.attname),
-         allwrite.past_cast(a.atttypid, -1), a.attgenerated = ''
-    FROM pg_attribute a WHERE a.attrelid = target AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated <> 'v' ORDER BY a.attnum
-$$;
-
 -- Returns a query for the changes of request $1 with the numbers $2, beside the places $3. The arrays give the planner the number of rows.
 CREATE OR REPLACE FUNCTION allwrite.selected_changes() RETURNS text
 LANGUAGE sql IMMUTABLE RETURN 'SELECT c.*, u.place FROM ROWS FROM (pg_catalog.unnest($2), pg_catalog.unnest($3)) u (number, place),
@@ -124,7 +116,7 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 
 -- Lists the columns that one UPDATE of many rows cannot always assign: those that a unique or exclusion index depends on, because values can move
--- between rows, and identity columns. A row in which one of them changes is deleted, and inserted again after all deletes.
+-- between rows, identity columns and computed_columns(). A row in which one of them changes is deleted, and inserted again after all deletes.
 CREATE OR REPLACE FUNCTION allwrite.unique_columns(target regclass) RETURNS text[]
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   WITH indexed AS (
@@ -132,13 +124,16 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
      WHERE i.indrelid = target AND (i.indisunique OR i.indisexclusion) AND (a.attnum = ANY (i.indkey) OR EXISTS (
        SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = i.indexrelid AND d.refobjid = i.indrelid AND d.refobjsubid = a.attnum)))
   SELECT ARRAY(SELECT a.attname::text FROM pg_attribute a WHERE a.attrelid = target AND a.attnum > 0 AND NOT a.attisdropped
-                  AND (a.attidentity = 'a' OR EXISTS (SELECT FROM indexed i WHERE i.attnum = a.attnum OR i.attgenerated <> '')))
+                  AND (a.attidentity = 'a' OR EXISTS (SELECT FROM indexed i WHERE i.attnum = a.attnum OR i.attgenerated <> ''))
+               UNION SELECT c.name FROM allwrite.computed_columns(target) c)
 $$;
 
 -- Returns the statement for one step of write_rows(), which records the rows in allwrite.written_row. names: the columns that the changes assign.
 CREATE OR REPLACE FUNCTION allwrite.write_statement(target regclass, step text, names text[]) RETURNS text
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE source text := allwrite.selected_changes(); command text;
+DECLARE
+  source text := allwrite.selected_changes(); command text; checks text;
+  written text := CASE step WHEN 'reinsert' THEN 'p.whole' ELSE 'p.wanted' END;
 BEGIN
   IF step IN ('delete', 'remove') THEN
     SELECT format('DELETE FROM ONLY %s o USING (%s) p WHERE o.ctid = p.place RETURNING p.number, NULL::tid, pg_catalog.jsonb_object(%L::text[], ARRAY[%s]::text[])',
@@ -151,15 +146,21 @@ BEGIN
       FROM allwrite.row_columns(target) c WHERE c.assignable AND c.name = ANY (names);
   ELSE
     IF step = 'reinsert' THEN
-      source := format('SELECT c.number, (SELECT w.old_row FROM allwrite.written_row w WHERE w.request = $1 AND w.relation = %L::oid AND w.number = c.number) || c.wanted AS wanted
+      source := format('SELECT c.*, (SELECT w.old_row FROM allwrite.written_row w WHERE w.request = $1 AND w.relation = %L::oid AND w.number = c.number) || c.wanted AS whole
                           FROM (%s) c OFFSET 0', target::oid, source);
     END IF;
     -- Unlike INSERT, MERGE can return a column of its source.
     SELECT format('MERGE INTO ONLY %s o USING (%s) p ON false WHEN NOT MATCHED THEN INSERT %s RETURNING p.number, o.ctid, NULL::jsonb', target, source, coalesce(
-                  '(' || string_agg(quote_ident(c.name), ', ') || ') OVERRIDING SYSTEM VALUE VALUES (' || string_agg(format('(p.wanted->>%L::text)::%s', c.name, c.type), ', ') || ')', 'DEFAULT VALUES'))
+                  '(' || string_agg(quote_ident(c.name), ', ') || ') OVERRIDING SYSTEM VALUE VALUES (' || string_agg(format('(%s->>%L::text)::%s', written, c.name, c.type), ', ') || ')', 'DEFAULT VALUES'))
       INTO command FROM allwrite.row_columns(target) c WHERE c.assignable AND (step = 'reinsert' OR c.name = ANY (names));
   END IF;
-  RETURN format('WITH written AS (%s) INSERT INTO allwrite.written_row (request, relation, number, place, old_row) SELECT $1, %L::oid, w.* FROM written w', command, target::oid);
+  -- If a change assigns only some inputs of a generated column, later transactions may have changed the others, so no value is recorded for the result.
+  SELECT string_agg(format(', CASE WHEN %s AND (NOT p.wanted ?| %2$L::text[] OR (p.key || p.wanted) ?& %2$L::text[]) THEN allwrite.require_value(%L::oid, %L, o.%4$I, %s) END',
+           CASE step WHEN 'update' THEN 'true' ELSE format('%s ? %L::text', written, c.name) END, c.inputs, target::oid, c.name,
+           CASE step WHEN 'update' THEN format('old.%I', c.name) ELSE format('(%s->>%L::text)::%s', written, c.name, c.type) END), '') INTO checks
+    FROM allwrite.computed_columns(target) c WHERE step NOT IN ('delete', 'remove');
+  RETURN format('WITH w (number, place, old_row) AS (%s%s) INSERT INTO allwrite.written_row (request, relation, number, place, old_row) SELECT $1, %L::oid, w.number, w.place, w.old_row FROM w',
+                command, checks, target::oid);
 END $$;
 
 -- Runs a statement for these changes. If PostgreSQL rejects it, bisects them, and returns at most conflicts_max of those that fail.
@@ -230,5 +231,5 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     FROM unnest(matches) m WHERE m.conflict IS NOT NULL ORDER BY m.number
 $$;
 
-REVOKE ALL ON FUNCTION allwrite.row_columns, allwrite.selected_changes, allwrite.value_array, allwrite.locate_by_key, allwrite.locate_by_values, allwrite.match_table,
+REVOKE ALL ON FUNCTION allwrite.selected_changes, allwrite.value_array, allwrite.locate_by_key, allwrite.locate_by_values, allwrite.match_table,
   allwrite.add_conflicts, allwrite.match_rows, allwrite.unique_columns, allwrite.write_statement, allwrite.write_or_bisect, allwrite.write_rows, allwrite.describe_conflicts FROM PUBLIC;

@@ -3,10 +3,6 @@
  * deferrable unique and exclusion constraints. It examines only the written rows, and names the change that violates a constraint.
  */
 
--- Returns the COLLATE clause for a collation, or nothing for a type without one.
-CREATE OR REPLACE FUNCTION allwrite.collate_clause(collation_oid oid) RETURNS text
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$ SELECT CASE WHEN collation_oid = 0 THEN '' ELSE ' COLLATE ' || collation_oid::regcollation END $$;
-
 DROP FUNCTION IF EXISTS allwrite.reference_checks(regclass), allwrite.check_written_rows(uuid);
 
 -- Returns the name under which the skipped keys (lost-changes.sql) list a table.
@@ -91,4 +87,4 @@ BEGIN
   DELETE FROM allwrite.written_row w WHERE w.request = check_written_rows.request;
 END $$;
 
-REVOKE ALL ON FUNCTION allwrite.collate_clause, allwrite.root_name, allwrite.reference_checks, allwrite.deferred_checks, allwrite.check_written_rows FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.root_name, allwrite.reference_checks, allwrite.deferred_checks, allwrite.check_written_rows FROM PUBLIC;
