@@ -119,8 +119,10 @@ REVOKE ALL ON FUNCTION allwrite.use_journal_path(boolean) FROM PUBLIC;
 CREATE OR REPLACE FUNCTION allwrite.past_key(target regclass)
 RETURNS TABLE (number bigint, name name, type text, base_type text, collate_clause text, has_one_text boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT row_number() OVER (ORDER BY a.attnum), a.attname, format_type(a.atttypid, a.atttypmod), allwrite.past_cast(base.type, -1), allwrite.collate_clause(a.attcollation),
-         base.type = ANY ('{int2,int4,int8,oid,bool,uuid,bytea,date,timestamp,timestamptz,text,varchar}'::regtype[]) AND c.collisdeterministic IS NOT FALSE
+  SELECT row_number() OVER (ORDER BY a.attnum), a.attname, format_type(a.atttypid, a.atttypmod),
+         allwrite.past_cast(base.type, -1), allwrite.collate_clause(a.attcollation),
+         base.type = ANY ('{int2,int4,int8,oid,bool,uuid,bytea,date,timestamp,timestamptz,text,varchar}'::regtype[])
+           AND c.collisdeterministic IS NOT FALSE
     FROM pg_constraint k JOIN pg_attribute a ON a.attrelid = k.conrelid AND a.attnum = ANY (k.conkey)
     LEFT JOIN pg_collation c ON c.oid = a.attcollation
     CROSS JOIN allwrite.base_of(a.atttypid, a.atttypmod) base
@@ -231,12 +233,14 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.lock_for_past(jsonb) FROM PUBLIC;
 
--- Returns the condition that matches the table row "o" to the staged row "p". It uses the primary key's equality operators and collations, so it
--- works for any key type and can use the index. It does not check the constraints of a domain, which an existing key need not satisfy.
+-- Returns the condition that matches the table row "o" to the staged row "p". It uses the primary key's equality
+-- operators and collations, so it works for any key type and can use the index. It does not check the constraints of a
+-- domain, which an existing key need not satisfy.
 CREATE OR REPLACE FUNCTION allwrite.past_condition(target regclass, keys jsonb) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT string_agg(format('o.%I OPERATOR(%I.%s) p."row"[%s]::%s%s', a.attname, n.nspname, e.oprname, k.number,
-                           allwrite.past_cast(base.type, base.modifier), allwrite.collate_clause(a.attcollation)), ' AND ')
+                           allwrite.past_cast(base.type, base.modifier),
+                           allwrite.collate_clause(a.attcollation)), ' AND ')
     FROM jsonb_array_elements_text(keys) WITH ORDINALITY k (name, number)
     JOIN pg_attribute a ON a.attrelid = target AND a.attname = k.name
     CROSS JOIN allwrite.base_of(a.atttypid, a.atttypmod) base
@@ -285,10 +289,11 @@ DECLARE
   number integer := shape->'number'; kind text := shape->>'kind'; keys jsonb := shape->'keys'; columns jsonb := shape->'columns';
   first integer := jsonb_array_length(keys); statement text; checks text; met bigint;
   condition text := allwrite.past_condition(target, keys);
-  -- Unique values can move from one row to another, and an UPDATE cannot assign an identity or a generated column. Such rows are deleted first, and
-  -- reinserted after all deletes.
+  -- Unique values can move from one row to another, and an UPDATE cannot assign an identity or a generated column. Such
+  -- rows are deleted first, and reinserted after all deletes.
   apart boolean := kind = 'update' AND (EXISTS (SELECT FROM pg_index i WHERE i.indrelid = target AND (i.indisunique AND NOT i.indisprimary OR i.indisexclusion))
-    OR columns ?| ARRAY(SELECT a.attname::text FROM pg_attribute a WHERE a.attrelid = target AND a.attidentity = 'a' UNION SELECT c.name FROM allwrite.computed_columns(target) c));
+    OR columns ?| ARRAY(SELECT a.attname::text FROM pg_attribute a WHERE a.attrelid = target AND a.attidentity = 'a'
+                        UNION SELECT c.name FROM allwrite.computed_columns(target) c));
 BEGIN
   IF part = 1 AND kind = 'delete' AND condition IS NULL THEN
     -- Without a primary key, it does not matter which of several identical rows is deleted.
@@ -304,24 +309,37 @@ BEGIN
     statement := format($sql$
       WITH gone AS (DELETE FROM ONLY %s o USING allwrite.past_row p WHERE p.request = $1 AND p.shape = $2 AND %s RETURNING ARRAY[%s]::text[] AS "row")
       INSERT INTO allwrite.past_row (request, shape, "row") SELECT $1, -1 - $2, gone."row" FROM gone$sql$, target, condition,
-      (SELECT string_agg(CASE WHEN k.number IS NULL THEN c.as_text ELSE format('p."row"[%s]', first + k.number) END, ', ' ORDER BY c.ordinality)
-         FROM allwrite.row_columns(target) WITH ORDINALITY c LEFT JOIN jsonb_array_elements_text(columns) WITH ORDINALITY k (name, number) USING (name)));
+      (SELECT string_agg(CASE WHEN k.number IS NULL THEN c.as_text ELSE format('p."row"[%s]', first + k.number) END,
+                         ', ' ORDER BY c.ordinality)
+         FROM allwrite.row_columns(target) WITH ORDINALITY c
+         LEFT JOIN jsonb_array_elements_text(columns) WITH ORDINALITY k (name, number) USING (name)));
   ELSIF part = 2 AND kind = 'update' AND NOT apart THEN
-    SELECT format('UPDATE ONLY %s o SET %s FROM allwrite.past_row p WHERE p.request = $1 AND p.shape = $2 AND %s', target,
-                  string_agg(format('%I = p."row"[%s]::%s', c.name, first + k.number, c.type), ', '), condition) INTO statement
-      FROM allwrite.row_columns(target) c JOIN jsonb_array_elements_text(columns) WITH ORDINALITY k (name, number) USING (name) WHERE c.assignable HAVING count(*) > 0;
-    checks := (SELECT string_agg(format('allwrite.require_value(%L::oid, %L, o.%2$I, old.%2$I)', target::oid, c.name), ', ') FROM allwrite.computed_columns(target) c);
+    SELECT format('UPDATE ONLY %s o SET %s FROM allwrite.past_row p WHERE p.request = $1 AND p.shape = $2 AND %s',
+                  target, string_agg(format('%I = p."row"[%s]::%s', c.name, first + k.number, c.type), ', '),
+                  condition) INTO statement
+      FROM allwrite.row_columns(target) c
+      JOIN jsonb_array_elements_text(columns) WITH ORDINALITY k (name, number) USING (name)
+     WHERE c.assignable HAVING count(*) > 0;
+    checks := (SELECT string_agg(format('allwrite.require_value(%L::oid, %L, o.%2$I, old.%2$I)',
+                                        target::oid, c.name), ', ')
+                 FROM allwrite.computed_columns(target) c);
   ELSIF part = 3 AND (apart OR kind = 'insert') THEN
     IF apart THEN
       number := -1 - number;
       columns := (SELECT jsonb_agg(c.name ORDER BY c.ordinality) FROM allwrite.row_columns(target) WITH ORDINALITY c);
     END IF;
     -- Unlike INSERT, MERGE can return a column of its source.
-    SELECT format('MERGE INTO ONLY %s o USING (SELECT p."row" FROM allwrite.past_row p WHERE p.request = $1 AND p.shape = $2) p ON false WHEN NOT MATCHED THEN INSERT %s', target,
-                  coalesce('(' || string_agg(quote_ident(c.name), ', ') || ') OVERRIDING SYSTEM VALUE VALUES (' || string_agg(format('p."row"[%s]::%s', k.number, c.type), ', ') || ')', 'DEFAULT VALUES'))
-      INTO statement FROM allwrite.row_columns(target) c JOIN jsonb_array_elements_text(columns) WITH ORDINALITY k (name, number) USING (name) WHERE c.assignable;
-    checks := (SELECT string_agg(format('allwrite.require_value(%L::oid, %L, o.%2$I, p."row"[%s]::%s)', target::oid, c.name, k.number, c.type), ', ')
-                 FROM allwrite.computed_columns(target) c JOIN jsonb_array_elements_text(columns) WITH ORDINALITY k (name, number) USING (name));
+    SELECT format('MERGE INTO ONLY %s o
+                   USING (SELECT p."row" FROM allwrite.past_row p WHERE p.request = $1 AND p.shape = $2) p
+                   ON false WHEN NOT MATCHED THEN INSERT %s', target,
+                  coalesce('(' || string_agg(quote_ident(c.name), ', ') || ') OVERRIDING SYSTEM VALUE VALUES ('
+                           || string_agg(format('p."row"[%s]::%s', k.number, c.type), ', ') || ')', 'DEFAULT VALUES'))
+      INTO statement FROM allwrite.row_columns(target) c
+      JOIN jsonb_array_elements_text(columns) WITH ORDINALITY k (name, number) USING (name) WHERE c.assignable;
+    checks := (SELECT string_agg(format('allwrite.require_value(%L::oid, %L, o.%2$I, p."row"[%s]::%s)',
+                                        target::oid, c.name, k.number, c.type), ', ')
+                 FROM allwrite.computed_columns(target) c
+                 JOIN jsonb_array_elements_text(columns) WITH ORDINALITY k (name, number) USING (name));
   END IF;
   IF statement IS NULL THEN RETURN NULL; END IF;
   PERFORM allwrite.use_journal_path(true);
@@ -329,7 +347,8 @@ BEGIN
     EXECUTE statement USING request, number;
     GET DIAGNOSTICS met = ROW_COUNT;
   ELSE
-    EXECUTE format('WITH written AS (%s RETURNING %s) SELECT pg_catalog.count(*) FROM written', statement, checks) INTO met USING request, number;
+    EXECUTE format('WITH written AS (%s RETURNING %s) SELECT pg_catalog.count(*) FROM written', statement, checks)
+       INTO met USING request, number;
   END IF;
   PERFORM allwrite.use_journal_path(false);
   IF met <> (SELECT count(*) FROM allwrite.past_row p WHERE p.request = put_back.request AND p.shape = number) THEN

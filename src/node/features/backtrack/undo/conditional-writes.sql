@@ -116,7 +116,8 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 
 -- Lists the columns that one UPDATE of many rows cannot always assign: those that a unique or exclusion index depends on, because values can move
--- between rows, identity columns and computed_columns(). A row in which one of them changes is deleted, and inserted again after all deletes.
+-- between rows, identity columns and computed_columns(). A row in which one of them changes is deleted, and inserted
+-- again after all deletes.
 CREATE OR REPLACE FUNCTION allwrite.unique_columns(target regclass) RETURNS text[]
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   WITH indexed AS (
@@ -146,20 +147,29 @@ BEGIN
       FROM allwrite.row_columns(target) c WHERE c.assignable AND c.name = ANY (names);
   ELSE
     IF step = 'reinsert' THEN
-      source := format('SELECT c.*, (SELECT w.old_row FROM allwrite.written_row w WHERE w.request = $1 AND w.relation = %L::oid AND w.number = c.number) || c.wanted AS whole
+      source := format('SELECT c.*, (SELECT w.old_row FROM allwrite.written_row w
+                                      WHERE w.request = $1 AND w.relation = %L::oid AND w.number = c.number)
+                                    || c.wanted AS whole
                           FROM (%s) c OFFSET 0', target::oid, source);
     END IF;
     -- Unlike INSERT, MERGE can return a column of its source.
     SELECT format('MERGE INTO ONLY %s o USING (%s) p ON false WHEN NOT MATCHED THEN INSERT %s RETURNING p.number, o.ctid, NULL::jsonb', target, source, coalesce(
-                  '(' || string_agg(quote_ident(c.name), ', ') || ') OVERRIDING SYSTEM VALUE VALUES (' || string_agg(format('(%s->>%L::text)::%s', written, c.name, c.type), ', ') || ')', 'DEFAULT VALUES'))
+                  '(' || string_agg(quote_ident(c.name), ', ') || ') OVERRIDING SYSTEM VALUE VALUES ('
+                  || string_agg(format('(%s->>%L::text)::%s', written, c.name, c.type), ', ') || ')', 'DEFAULT VALUES'))
       INTO command FROM allwrite.row_columns(target) c WHERE c.assignable AND (step = 'reinsert' OR c.name = ANY (names));
   END IF;
-  -- If a change assigns only some inputs of a generated column, later transactions may have changed the others, so no value is recorded for the result.
-  SELECT string_agg(format(', CASE WHEN %s AND (NOT p.wanted ?| %2$L::text[] OR (p.key || p.wanted) ?& %2$L::text[]) THEN allwrite.require_value(%L::oid, %L, o.%4$I, %s) END',
-           CASE step WHEN 'update' THEN 'true' ELSE format('%s ? %L::text', written, c.name) END, c.inputs, target::oid, c.name,
-           CASE step WHEN 'update' THEN format('old.%I', c.name) ELSE format('(%s->>%L::text)::%s', written, c.name, c.type) END), '') INTO checks
+  -- If a change assigns only some inputs of a generated column, later transactions may have changed the others, so
+  -- no value is recorded for the result.
+  SELECT string_agg(format(', CASE WHEN %s AND (NOT p.wanted ?| %2$L::text[] OR (p.key || p.wanted) ?& %2$L::text[])
+                              THEN allwrite.require_value(%L::oid, %L, o.%4$I, %s) END',
+           CASE step WHEN 'update' THEN 'true' ELSE format('%s ? %L::text', written, c.name) END,
+           c.inputs, target::oid, c.name,
+           CASE step WHEN 'update' THEN format('old.%I', c.name)
+                     ELSE format('(%s->>%L::text)::%s', written, c.name, c.type) END), '') INTO checks
     FROM allwrite.computed_columns(target) c WHERE step NOT IN ('delete', 'remove');
-  RETURN format('WITH w (number, place, old_row) AS (%s%s) INSERT INTO allwrite.written_row (request, relation, number, place, old_row) SELECT $1, %L::oid, w.number, w.place, w.old_row FROM w',
+  RETURN format('WITH w (number, place, old_row) AS (%s%s)
+                 INSERT INTO allwrite.written_row (request, relation, number, place, old_row)
+                 SELECT $1, %L::oid, w.number, w.place, w.old_row FROM w',
                 command, checks, target::oid);
 END $$;
 
