@@ -11,10 +11,12 @@ test('random histories leave three nodes equal to one PostgreSQL server', { skip
 })
 
 test('batched and forwarded statements have the same effect as on one PostgreSQL server', { skip }, async (context) => {
-  const routes = ['batching', 'forwarding']
-  // These traits run no user-defined code, which would make the table ineligible.
-  const only = [...routes, 'toast', 'stored-column', 'owner']
-  assertRoutesTaken(await assertNoDifference(context, { nodes: 2, histories: 5, only, omit: ['restore'] }), routes)
+  // Each route needs its own cluster: if concurrent statements are forwarded and rejected, a node stops forwarding for a minute.
+  for (const route of ['batching', 'forwarding']) {
+    // These traits run no user-defined code, which would make the table ineligible.
+    const only = [route, 'toast', 'stored-column', 'owner']
+    assertRoutesTaken(await assertNoDifference(context, { nodes: 2, histories: 4, only, omit: ['restore'] }), [route])
+  }
 })
 
 test('an undo and a backtrack have the effect of a rollback on one PostgreSQL server', { skip }, async (context) => {

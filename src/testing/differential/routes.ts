@@ -188,13 +188,17 @@ export const routes: Readonly<Record<string, Route>> = {
   // One of the two nodes is not the table's affinity node.
   forwarding: {
     weight: 0.5,
-    make: ({ nodes, write }) =>
-      nodes.slice(0, 2).map((port) => ({
+    make({ random, nodes, write }) {
+      // In the extended protocol, a node does not forward SQL with a backslash or a character outside ASCII.
+      const form = random.pick<Form>(['autocommit', 'extended'])
+      return nodes.slice(0, 2).map((port) => ({
         port,
-        form: 'extended',
+        form,
         contended: true,
-        statements: times(4, () => write('extended', { among: batchable })),
-      })),
+        // Client 0 runs the DDL. Once it has created a temporary table, no node forwards its statements.
+        statements: times(4, () => write(form, { among: batchable })).map((one) => ({ ...one, client: 1 })),
+      }))
+    },
     wasTaken: ({ origins }, { port }) => origins.some((origin) => origin !== port),
   },
   backtrack: {
