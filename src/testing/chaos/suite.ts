@@ -46,6 +46,8 @@ export const endpointReads = (proxies: number, settings: Settings): Workload =>
     name: 'endpoint-reads',
     settings,
     level: 'strong-snapshot-isolation',
+    // Another node can apply a commit before the write node has finished and acknowledged it (docs/connect.md).
+    realTime: settings['allwrite.reads'] === 'balanced' ? 'writers' : 'all',
     liveKeys: 2,
     operationsMax: 1,
     aloneShare: 0.9,

@@ -122,6 +122,15 @@ for (const [what, events, names] of found) {
   })
 }
 
+test('if only writers order real time, a read may miss a commit of another session until it is acknowledged', () => {
+  const early = history('0 invoke a1:1\n1 = r1[1]\n2 = r1[]\n0 ok a1:1')
+  assert.deepEqual(namesIn(early), ['G-single-realtime'])
+  assert.deepEqual(namesIn(early, { realTime: 'writers' }), [])
+  assert.deepEqual(namesIn(history('0 = a1:1\n1 = r1[]\n2 = r1[1]'), { realTime: 'writers' }), ['G-single-realtime'])
+  const goingBack = history('0 invoke a1:1\n1 = r1[1]\n1 = r1[]\n0 ok a1:1')
+  assert.deepEqual(namesIn(goingBack, { realTime: 'writers' }), ['G-single-process'])
+})
+
 test('after quiescence, every acknowledged append must be on every node and the nodes must be equal', () => {
   const events = history('0 = a1:1\n0 = a1:2')
   const finals = [

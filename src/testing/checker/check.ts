@@ -22,6 +22,7 @@ import { forbids } from './anomalies.ts'
 import type { AnomalyName, Level } from './anomalies.ts'
 import { findCycles } from './cycles.ts'
 import { dependenciesOf } from './edges.ts'
+import type { RealTimeOrder } from './edges.ts'
 import type { Findings } from './findings.ts'
 import { transactionsOf } from './history.ts'
 import type { HistoryEvent } from './history.ts'
@@ -31,6 +32,8 @@ import type { FinalRead } from './orders.ts'
 
 export interface CheckOptions {
   readonly level: Level
+  /** With `writers`, a read may miss a commit that another session has read, until that commit is acknowledged. */
+  readonly realTime?: RealTimeOrder | undefined
   /** The final reads of each node, taken after quiescence. */
   readonly finals?: readonly FinalRead[]
 }
@@ -56,14 +59,14 @@ export interface CheckResult {
   readonly findings: readonly Finding[]
 }
 
-export const check = (history: Iterable<HistoryEvent>, { level, finals = [] }: CheckOptions): CheckResult => {
+export const check = (history: Iterable<HistoryEvent>, { level, realTime, finals = [] }: CheckOptions): CheckResult => {
   const transactions = transactionsOf(history)
   const found: Findings = new Map()
   checkInternalConsistency(transactions, found)
   const orders = ordersOf(transactions, finals, found)
   checkReads(transactions, orders, found)
   checkFinalReads(transactions, orders, finals, found)
-  findCycles(transactions, orders, dependenciesOf(transactions, orders), found)
+  findCycles(transactions, orders, dependenciesOf(transactions, orders, realTime), found)
 
   const outcomes = { ok: 0, fail: 0, info: 0 }
   for (const { outcome } of transactions) outcomes[outcome] += 1

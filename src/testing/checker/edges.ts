@@ -33,7 +33,14 @@ interface UnreadChains {
   readonly behind: readonly number[]
 }
 
-export const dependenciesOf = (transactions: readonly Transaction[], orders: Orders): Dependencies => {
+/** The transactions that precede those which are invoked after their completion: all, or only those that append. */
+export type RealTimeOrder = 'all' | 'writers'
+
+export const dependenciesOf = (
+  transactions: readonly Transaction[],
+  orders: Orders,
+  realTime: RealTimeOrder = 'all',
+): Dependencies => {
   const edges = createEdgeList()
   let vertices = transactions.length
   const auxiliary = (): number => vertices++
@@ -45,7 +52,7 @@ export const dependenciesOf = (transactions: readonly Transaction[], orders: Ord
   }
   addReads(edges, transactions, orders, unread)
   addProcesses(edges, transactions)
-  addRealTime(edges, transactions, auxiliary)
+  addRealTime(edges, transactions, auxiliary, realTime)
   return { edges, vertices }
 }
 
@@ -147,9 +154,16 @@ const addProcesses = (edges: EdgeList, transactions: readonly Transaction[]): vo
   }
 }
 
-const addRealTime = (edges: EdgeList, transactions: readonly Transaction[], auxiliary: () => number): void => {
+const addRealTime = (
+  edges: EdgeList,
+  transactions: readonly Transaction[],
+  auxiliary: () => number,
+  realTime: RealTimeOrder,
+): void => {
   const completions: number[] = []
-  for (const [index, { outcome }] of transactions.entries()) if (outcome === 'ok') completions.push(index)
+  for (const [index, { outcome, operations }] of transactions.entries())
+    if (outcome === 'ok' && (realTime === 'all' || operations.some(([kind]) => kind === 'append')))
+      completions.push(index)
   completions.sort((a, b) => transactions[a]!.completed - transactions[b]!.completed)
   let moment: number | undefined
   let next = 0

@@ -9,6 +9,7 @@ import type pg from 'pg'
 import type { Random } from '../../core/testing/random.ts'
 import { check } from '../checker/check.ts'
 import type { Level } from '../checker/anomalies.ts'
+import type { RealTimeOrder } from '../checker/edges.ts'
 import { formatEvent } from '../checker/history.ts'
 import type { HistoryEvent, Key, Operation } from '../checker/history.ts'
 import type { FinalRead } from '../checker/orders.ts'
@@ -38,6 +39,7 @@ export interface ListAppendOptions extends AppendPlanOptions {
   /** The statement that begins transactions. */
   readonly begin?: string
   readonly level?: Level
+  readonly realTime?: RealTimeOrder
   /** A stricter level for the history without its read-only transactions. */
   readonly writersLevel?: Level
   /**
@@ -60,6 +62,7 @@ export const listAppend = ({
   variants = appendVariants,
   begin = repeatableRead,
   level = 'prefix-snapshot',
+  realTime,
   writersLevel,
   aloneShare = 0.5,
   mayAppend,
@@ -95,7 +98,7 @@ export const listAppend = ({
     judge: async (urls) => {
       const finals: FinalRead[] = []
       await onEveryNode(urls, async (client, node) => void finals.push({ node, lists: await readAll(client) }))
-      const { findings } = check(history, { level, finals })
+      const { findings } = check(history, { level, realTime, finals })
       for (const { name, count, isForbidden, witness } of findings) {
         if (isForbidden) tally.anomaly(name, `\n${witness}`, count)
         else tally.note(name, count)
