@@ -202,6 +202,34 @@ test('an undo finds rows through the index of a primary key of any collation or 
   await client.query('reset all')
 })
 
+test('an undo and a backtrack compare keys as PostgreSQL does', { skip }, async () => {
+  await client.query(`
+    create type mood as enum ('sad', 'glad');
+    create domain known_mood as mood;
+    create table by_mood (k known_mood primary key, v int);
+    create table by_code (k char(3) collate "C" primary key, v int);
+    create table uses_code (k text collate "und-x-icu" references by_code, v int)`)
+  await client.query(`
+    insert into by_mood values ('sad', 1); insert into by_code values ('a', 1); insert into uses_code values ('a  ', 1)`)
+  const [start] = await column('select latest_position from allwrite.backtrack_reach()')
+  const before = await checksums(client)
+  for (const reverse of [undo, () => client.query('select from allwrite.backtrack($1)', [start])]) {
+    await reverse(await commit('update by_mood set v = 2; update by_code set v = 2; update uses_code set v = 2'))
+    assert.deepEqual(await checksums(client), before)
+  }
+})
+
+test('an undo keeps a row if the transactions together changed only a generated column', { skip }, async () => {
+  await client.query(
+    'create table larger (a int, b int, id int primary key, g int generated always as (greatest(a, b)) stored)',
+  )
+  await client.query('insert into larger values (5, 1, 1)')
+  const first = await commit('update larger set a = 9')
+  await client.query('update larger set b = 7')
+  await undo(first, await commit('update larger set a = 5'))
+  assert.deepEqual(await rowsOf('larger'), ['(5,7,1,7)'])
+})
+
 test('an undo under concurrent writers gives the same tables as a run that omits the mistake', { skip }, async () => {
   for (const schema of ['live', 'control']) {
     await client.query(`create schema ${schema};

@@ -31,6 +31,20 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT CASE WHEN collation_oid = 0 THEN '' ELSE ' COLLATE ' || collation_oid::regcollation END
 $$;
 
+-- Returns the comparison of two columns by a foreign key's operator. Without the casts, PostgreSQL could choose another
+-- operator of the same name.
+CREATE OR REPLACE FUNCTION allwrite.key_comparison(one text, operator_oid oid, other text, collation_oid oid)
+RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT format('%s%s OPERATOR(%s.%s) %s%s%s',
+                one, CASE WHEN l.typtype <> 'p' THEN '::' || format_type(l.oid, -1) END,
+                o.oprnamespace::regnamespace, o.oprname,
+                other, CASE WHEN r.typtype <> 'p' THEN '::' || format_type(r.oid, -1) END,
+                allwrite.collate_clause(collation_oid))
+    FROM pg_operator o JOIN pg_type l ON l.oid = o.oprleft JOIN pg_type r ON r.oid = o.oprright
+   WHERE o.oid = operator_oid
+$$;
+
 DROP FUNCTION IF EXISTS allwrite.past_columns(regclass);
 
 -- Lists the stored columns. as_text prints the value of row "o". The type has no modifier, so that a value that is too
@@ -77,5 +91,5 @@ BEGIN
              'If the function has been replaced, restore its definition.';
 END $$;
 
-REVOKE ALL ON FUNCTION allwrite.past_cast, allwrite.base_of, allwrite.collate_clause, allwrite.row_columns,
-  allwrite.computed_columns, allwrite.require_value FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.past_cast, allwrite.base_of, allwrite.collate_clause, allwrite.key_comparison,
+  allwrite.row_columns, allwrite.computed_columns, allwrite.require_value FROM PUBLIC;

@@ -238,8 +238,8 @@ REVOKE ALL ON FUNCTION allwrite.lock_for_past(jsonb) FROM PUBLIC;
 -- domain, which an existing key need not satisfy.
 CREATE OR REPLACE FUNCTION allwrite.past_condition(target regclass, keys jsonb) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT string_agg(format('o.%I OPERATOR(%I.%s) p."row"[%s]::%s%s', a.attname, n.nspname, e.oprname, k.number,
-                           allwrite.past_cast(base.type, base.modifier),
+  SELECT string_agg(format('o.%I::%s OPERATOR(%I.%s) p."row"[%s]::%s%s', a.attname, format_type(base.type, -1),
+                           n.nspname, e.oprname, k.number, allwrite.past_cast(base.type, base.modifier),
                            allwrite.collate_clause(a.attcollation)), ' AND ')
     FROM jsonb_array_elements_text(keys) WITH ORDINALITY k (name, number)
     JOIN pg_attribute a ON a.attrelid = target AND a.attname = k.name
@@ -379,12 +379,12 @@ BEGIN
            k.same, k.given, k.names, k.said
       FROM pg_constraint f JOIN pg_class c ON c.oid = f.conrelid JOIN pg_class p ON p.oid = f.confrelid
       CROSS JOIN LATERAL (
-        SELECT string_agg(format('p.%I OPERATOR(%I.%s) c.%I', pa.attname, n.nspname, o.oprname, ca.attname), ' AND ') AS same,
+        SELECT string_agg(allwrite.key_comparison(format('p.%I', pa.attname), f.conpfeqop[s],
+                                                  format('c.%I', ca.attname), pa.attcollation), ' AND ') AS same,
                string_agg(format('num_nulls(c.%I) = 0', ca.attname), ' AND ') AS given, string_agg(ca.attname, ', ') AS names,
                string_agg(format('c.%I::text', ca.attname), ', ') AS said
           FROM generate_subscripts(f.conkey, 1) s JOIN pg_attribute ca ON ca.attrelid = f.conrelid AND ca.attnum = f.conkey[s]
-          JOIN pg_attribute pa ON pa.attrelid = f.confrelid AND pa.attnum = f.confkey[s]
-          JOIN pg_operator o ON o.oid = f.conpfeqop[s] JOIN pg_namespace n ON n.oid = o.oprnamespace) k
+          JOIN pg_attribute pa ON pa.attrelid = f.confrelid AND pa.attnum = f.confkey[s]) k
      WHERE f.contype = 'f' AND f.conparentid = 0 AND f.convalidated AND f.conenforced
        AND (f.conrelid IN (SELECT named.oid FROM named) OR f.confrelid IN (SELECT named.oid FROM named)) LOOP
     IF key.conperiod THEN

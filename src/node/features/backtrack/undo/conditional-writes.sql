@@ -143,8 +143,10 @@ BEGIN
      WHERE step = 'remove' OR c.name IN (SELECT a.attname::text FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = ANY (i.indkey) WHERE i.indrelid = target AND i.indisunique);
   ELSIF step = 'update' THEN
     SELECT format('UPDATE ONLY %s o SET %s FROM (%s) p WHERE o.ctid = p.place RETURNING p.number, o.ctid, NULL::jsonb', target,
-                  string_agg(format('%1$I = CASE WHEN p.wanted ? %1$L::text THEN (p.wanted->>%1$L::text)::%2$s ELSE o.%1$I END', c.name, c.type), ', '), source) INTO command
-      FROM allwrite.row_columns(target) c WHERE c.assignable AND c.name = ANY (names);
+                  string_agg(format(CASE WHEN c.assignable
+                    THEN '%1$I = CASE WHEN p.wanted ? %1$L::text THEN (p.wanted->>%1$L::text)::%2$s ELSE o.%1$I END'
+                    ELSE '%I = DEFAULT' END, c.name, c.type), ', '), source) INTO command
+      FROM allwrite.row_columns(target) c WHERE c.name = ANY (names);
   ELSE
     IF step = 'reinsert' THEN
       source := format('SELECT c.*, (SELECT w.old_row FROM allwrite.written_row w

@@ -19,12 +19,13 @@ BEGIN
            CASE WHEN c.relkind = 'r' THEN 'ONLY ' ELSE '' END || f.conrelid::regclass AS children, CASE WHEN p.relkind = 'r' THEN 'ONLY ' ELSE '' END || f.confrelid::regclass AS parents
       FROM pg_constraint f JOIN pg_class c ON c.oid = f.conrelid JOIN pg_class p ON p.oid = f.confrelid CROSS JOIN LATERAL (
         SELECT string_agg(format('c.%I', ca.attname), ', ') AS child_key, string_agg(format('p.%I', pa.attname), ', ') AS parent_key,
-               string_agg(format('p.%I OPERATOR(%s.%s) c.%I%s', pa.attname, fo.oprnamespace::regnamespace, fo.oprname, ca.attname, allwrite.collate_clause(pa.attcollation)), ' AND ') AS refers,
-               string_agg(format('q.%I OPERATOR(%s.%s) p.%1$I%4$s', pa.attname, po.oprnamespace::regnamespace, po.oprname, allwrite.collate_clause(pa.attcollation)), ' AND ') AS is_same,
+               string_agg(allwrite.key_comparison(format('p.%I', pa.attname), f.conpfeqop[s],
+                                                  format('c.%I', ca.attname), pa.attcollation), ' AND ') AS refers,
+               string_agg(allwrite.key_comparison(format('q.%I', pa.attname), f.conppeqop[s],
+                                                  format('p.%I', pa.attname), pa.attcollation), ' AND ') AS is_same,
                string_agg(format('(w.old_row->>%1$L::text)::%2$s AS %1$I', pa.attname, allwrite.past_cast(pa.atttypid, -1)), ', ') AS old_key
           FROM generate_subscripts(f.conkey, 1) s JOIN pg_attribute ca ON ca.attrelid = f.conrelid AND ca.attnum = f.conkey[s]
-          JOIN pg_attribute pa ON pa.attrelid = f.confrelid AND pa.attnum = f.confkey[s]
-          JOIN pg_operator fo ON fo.oid = f.conpfeqop[s] JOIN pg_operator po ON po.oid = f.conppeqop[s]) k
+          JOIN pg_attribute pa ON pa.attrelid = f.confrelid AND pa.attnum = f.confkey[s]) k
      WHERE f.contype = 'f' AND f.conparentid = 0 AND f.conenforced AND (f.conrelid = ANY (family) OR f.confrelid = ANY (family))
   LOOP
     IF key.conperiod THEN
