@@ -57,13 +57,24 @@ const reconnectMs = 50
 /** SQLSTATEs that the server returns only if it has rolled the transaction back (PostgreSQL, Appendix A). */
 const certainAborts = /^(?:40001|40P01|22\w{3}|23\w{3}|42\w{3}|0A000|55P03|25P02|54\w{3})$/
 
+/**
+ * Returns the code by which a workload judges a query's error. If the lock timeout expires just as a lock is granted,
+ * and the statement then waits for another lock, PostgreSQL reports a cancel request. Workloads send none, so an
+ * earlier 57014 remains unexpected.
+ */
+export const errorCodeOf = (error: unknown, elapsedMs: number): string => {
+  const { code, message } = fieldsOf(error)
+  if (code === '57014' && message.endsWith('user request') && elapsedMs >= lockMsMax) return '55P03'
+  return code === '' ? message : code
+}
+
 class QueryError extends Error {
   readonly code: string
 
-  constructor(cause: unknown) {
-    const { code, message } = fieldsOf(cause)
-    super(message, { cause })
-    this.code = code === '' ? message : code
+  /** @param sentAt the value of `performance.now()` when the query was sent */
+  constructor(cause: unknown, sentAt: number) {
+    super(fieldsOf(cause).message, { cause })
+    this.code = errorCodeOf(cause, performance.now() - sentAt)
   }
 }
 
@@ -87,11 +98,12 @@ const openSession = async (url: string, process: number, node: number): Promise<
   let over = false
   client.on('end', () => (over = true))
   const query: Query = async (statement, values) => {
+    const sentAt = performance.now()
     try {
       const result = typeof statement === 'string' ? client.query(statement, values) : client.query(statement)
       return (await result).rows
     } catch (error) {
-      throw new QueryError(error)
+      throw new QueryError(error, sentAt)
     }
   }
   const unlessCertain = (error: QueryError): Outcome<never> => {
@@ -101,9 +113,10 @@ const openSession = async (url: string, process: number, node: number): Promise<
     return { kind: 'info', code, message }
   }
   const commit = async (): Promise<Outcome<undefined>> => {
+    const sentAt = performance.now()
     try {
       const { command } = await client.query('commit').catch((error: unknown) => {
-        throw new QueryError(error)
+        throw new QueryError(error, sentAt)
       })
       // COMMIT of a failed transaction is answered with ROLLBACK.
       return command === 'COMMIT' ? { kind: 'ok', value: undefined } : { kind: 'fail', code: command, message: command }
