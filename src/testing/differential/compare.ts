@@ -102,13 +102,17 @@ export const compareLookups = async (plain: pg.Client, replicas: readonly Replic
 /** The time that a node gets to finish CREATE INDEX CONCURRENTLY in the background, ms. */
 const indexBuildMsMax = 30_000
 
-/** An index whose function writes is valid only on the nodes that originated its rows (docs/sql-reference.md). */
-const writingIndex = 'logged_once('
+/**
+ * An index whose function writes is valid only on the nodes that originated its rows. The other nodes then do not
+ * rebuild an index that reads a setting either (docs/sql-reference.md).
+ */
+const [writingFunction, settingFunction] = ['logged_once(', 'local_hour(']
 
-const catalogLines = async (client: pg.Client): Promise<string[]> =>
-  Object.entries(await catalogs(client)).flatMap(([kind, lines]) =>
-    lines.filter((line) => kind !== 'indexes' || !line.includes(writingIndex)).map((line) => `${kind}: ${line}`),
-  )
+const catalogLines = async (client: pg.Client): Promise<string[]> => {
+  const lines = Object.entries(await catalogs(client)).flatMap(([kind, all]) => all.map((line) => `${kind}: ${line}`))
+  const mayBeInvalid = lines.some((line) => line.includes(writingFunction)) ? [writingFunction, settingFunction] : []
+  return lines.filter((line) => !line.startsWith('indexes: ') || !mayBeInvalid.some((call) => line.includes(call)))
+}
 
 const catalogFailure = async (plain: pg.Client, replicas: readonly Replica[]): Promise<Failure | undefined> => {
   const [expected = [], ...answers] = await Promise.all(

@@ -13,6 +13,7 @@ import type { Replica } from './compare.ts'
 import { createContendedTable } from './contention.ts'
 import { connectJournal } from './evidence.ts'
 import { Failure, generalize } from './failure.ts'
+import { setLocalZone } from './fixtures.ts'
 import { createSchema } from './history.ts'
 import { connect, rowsOf } from './sessions.ts'
 
@@ -37,7 +38,7 @@ const healthyStates = new Set(['serving', 'catching_up', 'silent', 'hung'])
 /** Opens a session whose queries use an index wherever they can. */
 export const connectInspector = async (url: string): Promise<pg.Client> => {
   const client = await connect(url)
-  await client.query('SET enable_seqscan = off')
+  await client.query(`SET enable_seqscan = off; ${setLocalZone}`)
   return client
 }
 

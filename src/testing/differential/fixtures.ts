@@ -94,3 +94,6 @@ export const createFixtures = (used: ReadonlySet<string>): { readonly sql: strin
     .filter(([name]) => needed.has(name))
     .flatMap(([, statements]) => statements.map((sql) => ({ sql, generator: 'set-up' })))
 }
+
+/** Writers and readers of an index on `local_hour` need the same zone. Otherwise a lookup's result depends on its plan. */
+export const setLocalZone = `SET timezone = 'Asia/Tokyo'`

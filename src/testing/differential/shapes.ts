@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { setLocalZone } from './fixtures.ts'
 import type { Column, Context, Generator, Table } from './model.ts'
 import { arraysOf, isOrdered, oneOf, samples, type Samples } from './values.ts'
 
@@ -265,11 +266,9 @@ export const traits: Shapes = {
   'function-index': { make: ({ use }) => ({ after: [`CREATE INDEX ON t (${use('twice')}(id))`] }) },
   'index-by-setting': {
     weight: 2,
-    // If another index fails on a node, that node rebuilds this one in UTC (ADR 50).
-    fits: ({ has }) => !has('writing-index'),
     make: ({ use }) => ({
       after: [`CREATE INDEX ON t (${use('local_hour')}(id))`],
-      settings: [`SET timezone = 'Asia/Tokyo'`],
+      settings: [setLocalZone],
     }),
   },
   'writing-check': {
