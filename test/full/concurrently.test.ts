@@ -3,6 +3,8 @@
  * ends up without it.
  */
 import assert from 'node:assert/strict'
+import { readFile } from 'node:fs/promises'
+import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import type pg from 'pg'
 import { startCluster } from '#testing/cluster.ts'
@@ -317,5 +319,82 @@ test('the repair of an index that waits for an old snapshot does not hold up a T
     await on(number).query(`set statement_timeout = '20s'; truncate mended; reset statement_timeout`)
   await reader.end()
   await everywhere('mended_n', 'valid')
+  await equalEverywhere()
+})
+
+/** Creates a table with the IDs 1 to 12, and a function that depends on the time zone. Returns a client of n1 in Tokyo. */
+const inTokyo = async (table: string): Promise<pg.Client> => {
+  const client = await cluster.connect(1)
+  await client.query(`set timezone = 'Asia/Tokyo';
+    create or replace function local_hour(id int) returns int immutable language plpgsql
+      as 'begin return extract(hour from to_timestamp(id * 3600)); end';
+    create table ${table} (id int primary key); insert into ${table} select generate_series(1, 12)`)
+  await assertAllEqual(cluster)
+  return client
+}
+
+const untilLogged = (number: number, text: string): Promise<unknown> =>
+  until(
+    `n${number} has logged "${text}"`,
+    async () => (await readFile(join(cluster.dir, `n${number}`, 'agent.log'), 'utf8')).includes(text),
+    { msMax: 60_000 },
+  )
+
+/** The IDs for ten o'clock in Tokyo, found through an index if the node has a valid one. */
+const atTen = async (number: number, table: string): Promise<number[]> => {
+  await on(number).query(`begin; set local timezone = 'Asia/Tokyo'; set local enable_seqscan = off`)
+  const found = await on(number).query<{ id: number }>(`select id from ${table} where local_hour(id) = 10 order by id`)
+  await on(number).query('commit')
+  return found.rows.map(({ id }) => id)
+}
+
+test('a build that a restart has interrupted is repeated in the time zone of its session', async () => {
+  const client = await inTokyo('visits')
+  // The build on n2 waits for this snapshot.
+  const reader = await cluster.connect(2)
+  reader.on('error', () => undefined)
+  await reader.query('begin isolation level repeatable read; select 1')
+  await client.query('create index concurrently visits_hour on visits (local_hour(id))')
+  // A node applies this row only after it has begun the build.
+  await client.query('insert into visits values (25)')
+  await assertAllEqual(cluster)
+  // Otherwise the build could finish while the server stops, or begin again after the restart.
+  const cancel = `select allwrite.raw_pg_cancel_backend(pid) from pg_stat_progress_create_index`
+  await changeSilently(cluster, 2, cancel)
+  await on(2).query('checkpoint')
+  assert.equal(await stateAt(2, 'visits_hour'), 'invalid')
+  const victim = (await cluster.status()).find(({ id }) => id === 'n2')
+  assert(victim?.agentPid)
+  signal(victim.agentPid, 'SIGKILL')
+  await until(
+    'n2 has a new agent',
+    async () =>
+      (await cluster.status()).some(({ id, agentPid }) => id === 'n2' && agentPid && agentPid !== victim.agentPid),
+    { msMax: 60_000 },
+  )
+  await waitForAllServing(cluster)
+  await again(2)
+  await everywhere('visits_hour', 'valid')
+  await untilLogged(2, 'built index public.visits_hour')
+  for (const number of [1, 2, 3]) assert.deepEqual(await atTen(number, 'visits'), [1, 25], `n${number}`)
+  await client.end()
+  await equalEverywhere()
+})
+
+test('an invalid index that reads the time zone is not rebuilt in another one', async () => {
+  const client = await inTokyo('calls')
+  await client.query('create index calls_hour on calls (local_hour(id)); create index calls_id on calls (id)')
+  await assertAllEqual(cluster)
+  for (const index of ['calls_hour', 'calls_id'])
+    await changeSilently(cluster, 2, `update pg_index set indisvalid = false where indexrelid = '${index}'::regclass`)
+  await untilLogged(2, 'calls_hour; it remains invalid')
+  await everywhere('calls_id', 'valid')
+  assert.equal(await stateAt(2, 'calls_hour'), 'invalid')
+  assert.deepEqual(await atTen(2, 'calls'), [1])
+  await on(2).query(`set timezone = 'Asia/Tokyo'`)
+  await on(2).query('reindex index calls_hour')
+  await on(2).query('reset timezone')
+  assert.deepEqual(await atTen(2, 'calls'), [1])
+  await client.end()
   await equalEverywhere()
 })

@@ -7,6 +7,7 @@ import { Client } from 'pg'
 import { initDatabase, locateBinaries, runtimeDir, startPostgres } from '../../postgres/index.ts'
 import { npmPackage } from '../../postgres/npm-package.ts'
 import { reindexChangedCollations, type CollationsContext } from './collations.ts'
+import { startPair } from './testing/server-pair.ts'
 
 const password = 'not a secret'
 const folder = mkdtempSync(join(tmpdir(), 'collations-'))
@@ -132,4 +133,21 @@ test('after an ICU version change, indexes find every row and clients get no war
     await reindexChangedCollations(client, again.context)
     assert.deepEqual(again.told, [], 'once')
   })
+})
+
+test('an index that reads the time zone is made invalid, because a rebuild could store other entries', async (context) => {
+  const pair = await startPair()
+  context.after(() => pair.close())
+  const { agent } = pair.nodes[0]
+  await agent.query(`SET search_path = public; SET timezone = 'Asia/Tokyo';
+    CREATE FUNCTION local_day(at timestamptz) RETURNS date IMMUTABLE LANGUAGE sql AS 'SELECT at::date';
+    CREATE FUNCTION folded(name text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT lower(name)';
+    CREATE TABLE visit (name text COLLATE "und-x-icu", at timestamptz);
+    CREATE INDEX by_day ON visit (name, local_day(at)); CREATE INDEX by_name ON visit (folded(name));
+    RESET timezone; UPDATE pg_collation SET collversion = '1' WHERE collname = 'und-x-icu'`)
+  const { told, context: collations } = contextOf(context)
+  await reindexChangedCollations(agent, collations)
+  const { rows } = await agent.query('SELECT indexrelid::regclass::text AS name FROM pg_index WHERE NOT indisvalid')
+  assert.deepEqual(rows, [{ name: 'by_day' }])
+  assert.match(told.join('\n'), /^rebuilding 2 indexes.*\n.*until you run REINDEX.*"public\.by_day"\}$/)
 })

@@ -7,10 +7,12 @@
  * The new versions are recorded last, so an interrupted run is repeated at the next start.
  *
  * Limits: rows of partitions with text bounds are not moved, and CHECK constraints that compare text are not rechecked.
- * Partitions with misplaced rows are logged.
+ * Partitions with misplaced rows are logged. An index whose entries may depend on settings is made invalid instead of
+ * being rebuilt, because the values of its writers are unknown.
  *
  * @module
  */
+import { quoteLiteral } from '../../core/quote.ts'
 import type { NodeLog } from '../status.ts'
 import type { SqlClient } from './install.ts'
 
@@ -68,6 +70,12 @@ const partitionsSql = `WITH ${changedCollations}
     AND (EXISTS (SELECT FROM changed WHERE oid = ANY (p.partcollation)) OR ${mentions('p.partexprs')})
   GROUP BY 1, 2 ORDER BY 1`
 
+/** Before an upgrade from release 0.4.0 or earlier, the function is missing. Such indexes then need REINDEX anyway. */
+const canFindSettingsSql = `SELECT WHERE to_regprocedure('allwrite.entry_settings(oid)') IS NOT NULL`
+
+const invalidateSql = (index: string): string => `UPDATE pg_index SET indisvalid = false
+  WHERE indexrelid = ${quoteLiteral(index)}::regclass AND allwrite.entry_settings(indexrelid) <> '{}' RETURNING indexrelid`
+
 const recordVersionsSql = `DO $$ DECLARE changed regcollation; BEGIN
   FOR changed IN SELECT oid FROM pg_collation WHERE collversion <> pg_collation_actual_version(oid) LOOP
     EXECUTE format('ALTER COLLATION %s REFRESH VERSION', changed);
@@ -87,10 +95,13 @@ export const reindexChangedCollations = async (client: SqlClient, context: Colla
   const begun = performance.now()
   const indexes = (await client.query(indexesSql)).rows.map(({ name }) => String(name))
   if (indexes.length > 0) context.onProgress(`rebuilding ${indexes.length} indexes after a collation version change`)
+  const canFindSettings = (await client.query(canFindSettingsSql)).rows.length > 0
   let complete = true
   for (const index of indexes) {
     try {
-      await client.query(`REINDEX INDEX ${index}`)
+      if (canFindSettings && (await client.query(invalidateSql(index))).rows.length > 0)
+        log.warn({ database, index }, 'index may read settings, so it is invalid until you run REINDEX on this node')
+      else await client.query(`REINDEX INDEX ${index}`)
     } catch (error) {
       complete = false
       log.error({ err: error, database, index }, 'could not rebuild an index that uses an old collation version')

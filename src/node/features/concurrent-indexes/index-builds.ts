@@ -18,6 +18,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import pg from 'pg'
 import type { Deferred } from '../../../core/deferred.ts'
 import type { WritesetRecord } from '../../../core/writeset.ts'
+import { forgetFinishedBuilds, hasFinishedBuilds, rememberSettings } from './build-settings.ts'
 import { createStartBuild, type Author, type Build, type StartBuild } from './build.ts'
 import { createIndexRepairer, findIndex, isDroppedError, quoteQualifiedName, type IndexName } from './repair.ts'
 import {
@@ -45,6 +46,8 @@ export interface IndexBuilds {
   result(id: string, signal: AbortSignal): Promise<BuildResult>
   /** Waits for all builds if these records depend on an index being valid, as it was on their origin node. */
   ready(records: readonly WritesetRecord[]): Promise<void>
+  /** Discards the settings of finished builds. Call it before an apply that may invalidate an index. */
+  forgetFinished(): Promise<void>
   /** Resolves to true if the index exists, and is not valid yet but can become so. */
   isBuilding(name: IndexName): Promise<boolean>
   /** Signals that an index may need repair. */
@@ -93,9 +96,14 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
   const { query, applier, log } = options
   /** The results that local clients are waiting for, by row id. */
   const asked = new Map<string, Deferred<BuildResult>>()
+  let mayHaveFinished = true
+  const onEnded = (table?: number): void => {
+    mayHaveFinished = true
+    options.onChanged(table)
+  }
   const startFor = (row: Row): StartBuild =>
-    createStartBuild('command', query, options.connect, () => options.onChanged(row.table))
-  const startRepair = createStartBuild('repair', query, options.connect, () => options.onChanged())
+    createStartBuild('command', query, options.connect, () => onEnded(row.table))
+  const startRepair = createStartBuild('repair', query, options.connect, () => onEnded())
   const repairer = createIndexRepairer({ query, start: startRepair, log })
   let beginningPid: number | undefined
   let closed = false
@@ -105,9 +113,11 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
     asked.delete(row.id)
   }
 
-  const forget = (row: Row): Promise<void> =>
+  /** @param made true if the command has created its index */
+  const forget = (row: Row, made = false): Promise<void> =>
     applier.local(async (client) => {
       await client.query('DELETE FROM allwrite.concurrent WHERE id = $1', [row.id])
+      if (made) await rememberSettings(client, quoteQualifiedName(row.schema, row.index), row)
       await client.query('SELECT allwrite.settle_index_settings()')
       if (row.table !== undefined) await client.query(settleTriggersSql, [row.table])
     })
@@ -143,8 +153,8 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
   const create = async (row: Row, resumed: boolean): Promise<void> => {
     const before = await findIndex(query, row)
     if (resumed && before !== undefined) {
-      repairer.finish(row, [], (result) => answer(row, result))
-      return forget(row)
+      await forget(row, true)
+      return repairer.finish(row, [], (result) => answer(row, result))
     }
     for (;;) {
       const build = await startFor(row)(row.statement, row)
@@ -152,7 +162,7 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
       // If the index already existed, the server reports that promptly.
       const begun = before === undefined && (await isBegun(row, build))
       if (begun) {
-        await forget(row)
+        await forget(row, true)
         void build.done
           .then((error) => ended(row, build, error))
           .catch((error: unknown) => {
@@ -164,7 +174,7 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
       // The index may have existed only briefly, or the build may have failed just after creating it.
       const made = before === undefined && (await findIndex(query, row)) !== undefined
       if (made || error === undefined || isDataError(error)) {
-        await forget(row)
+        await forget(row, made)
         if (made) return ended(row, build, error)
         return answer(row, { notices: build.notices, ...(error === undefined ? {} : { error: postgresError(error) }) })
       }
@@ -237,6 +247,11 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
       }
     },
     result: (id, signal) => awaitResult(asked, id, signal),
+    async forgetFinished() {
+      if (!mayHaveFinished) return
+      mayHaveFinished = false
+      if (await hasFinishedBuilds(query)) await applier.local(forgetFinishedBuilds)
+    },
     isBuilding: (name) => repairer.isPending(name),
     ready: (records) => repairer.ready(records),
     scheduleRepair: () => repairer.schedule(),

@@ -97,9 +97,11 @@ function open(host: DatabaseHost, databases: Map<DatabaseId, IndexBuilds>): Data
     },
   }
   return {
-    // From this version on, a record says which indexes were valid (catalog/sql/apply/index-validity.sql).
-    beforeSqlApply: async (records) =>
-      host.clusterVersion() < clusterVersions['0.4.0'] ? builds.ready(records) : undefined,
+    async beforeSqlApply(records) {
+      // From this version on, a record says which indexes were valid (catalog/sql/apply/index-validity.sql).
+      if (host.clusterVersion() < clusterVersions['0.4.0']) await builds.ready(records)
+      await builds.forgetFinished()
+    },
     afterSqlApply: () => builds.scheduleRepair(),
     startCommands: (resumed) => builds.begin(resumed),
     applyingPid: () => builds.beginningPid,

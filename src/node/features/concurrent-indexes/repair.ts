@@ -2,7 +2,7 @@
  * Repairs the indexes that interrupted builds left behind, with REINDEX or DROP INDEX CONCURRENTLY, until none remain.
  *
  * Failure: if an index cannot be built because of the table's data, the error is logged and the build is not retried
- * until the agent restarts.
+ * until the agent restarts. Nor is an index built if its entries may depend on unknown settings (build-settings.ts).
  *
  * @module
  */
@@ -10,6 +10,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import pg from 'pg'
 import { AllwriteError } from '../../../core/errors.ts'
 import type { WritesetRecord } from '../../../core/writeset.ts'
+import { settingsForRepair } from './build-settings.ts'
 import type { Author, Build, StartBuild } from './build.ts'
 import {
   agentRole,
@@ -35,7 +36,7 @@ export interface IndexName {
 
 export interface IndexRepairer {
   /** Takes over an interrupted build of this index. @param answer receives the final result */
-  finish(name: IndexName & Author, notices: Build['notices'], answer: (result: BuildResult) => void): void
+  finish(name: IndexName, notices: Build['notices'], answer: (result: BuildResult) => void): void
   /** Records that the index cannot be built because of the table's data. */
   markUnbuildable(oid: string, error: Error): void
   isPending(name: IndexName): Promise<boolean>
@@ -100,30 +101,14 @@ export const findIndex = async (
   return found && { oid: found['oid'] ?? '', valid: found['valid'] === 'true' }
 }
 
-const unknownSettings = new Error('the index reads a custom setting; run REINDEX in a session that has set it')
+const unknownSettings = new Error(
+  'the index may read settings; run REINDEX in a session that has the values of its writers',
+)
 
 interface Unfinished {
-  readonly name: IndexName & Author
+  readonly name: IndexName
   readonly notices: Build['notices']
   readonly answer: (result: BuildResult) => void
-}
-
-/**
- * Returns the custom settings that an index reads, with the values of the session that created it. Returns undefined if
- * those values are unknown, because a build without them would store wrong entries.
- */
-async function settingsOf(
-  query: Query,
-  oid: string,
-  builds: Iterable<Unfinished>,
-): Promise<Author['settings'] | undefined> {
-  const read = await query('SELECT pg_catalog.unnest(allwrite.index_setting_names($1)) AS name', [`{${oid}}`])
-  if (read.length === 0) return {}
-  for (const { name } of builds) {
-    if ((await findIndex(query, name))?.oid !== oid) continue
-    return Object.fromEntries(Object.entries(name.settings).filter(([key]) => read.some((row) => row['name'] === key)))
-  }
-  return undefined
 }
 
 export const createIndexRepairer = ({ query, start, log }: IndexRepairerOptions): IndexRepairer => {
@@ -157,7 +142,7 @@ export const createIndexRepairer = ({ query, start, log }: IndexRepairerOptions)
   const rebuild = async (name: string, settings: Author['settings']): Promise<Error | undefined> => {
     let error: Error | undefined
     for (const limits of [{}, ...raisedLimits()]) {
-      const author = { role: agentRole, settings: { search_path: 'pg_catalog', ...settings, ...limits } }
+      const author = { role: agentRole, settings: { ...settings, search_path: 'pg_catalog', ...limits } }
       error = await (await start(`REINDEX INDEX CONCURRENTLY ${name}`, author)).done
       if (!isResourceError(error)) break
     }
@@ -172,7 +157,7 @@ export const createIndexRepairer = ({ query, start, log }: IndexRepairerOptions)
       due = true
       if (item['busy'] === 'true') continue
       const ends = item['ends'] === 'true'
-      const settings = ends ? {} : await settingsOf(query, oid, unfinished)
+      const settings = ends ? {} : await settingsForRepair(query, oid)
       if (settings === undefined) {
         hopeless.set(oid, unknownSettings)
         log.warn({ err: unknownSettings }, `could not build index ${name}; it remains invalid on this node`)

@@ -1,5 +1,9 @@
 /** Journals CREATE and DROP INDEX CONCURRENTLY as one row of `allwrite.concurrent` (index-builds.ts). */
 
+-- The settings of this node's unfinished builds (build-settings.ts).
+CREATE TABLE IF NOT EXISTS allwrite.index_build (index oid PRIMARY KEY, settings jsonb NOT NULL);
+REVOKE ALL ON allwrite.index_build FROM PUBLIC;
+
 -- Chooses an index name as PostgreSQL does (ChooseIndexName, makeObjectName). It runs on the origin node, so that all
 -- nodes use the same name.
 CREATE OR REPLACE FUNCTION allwrite.choose_index_name(target oid, columns text[]) RETURNS text

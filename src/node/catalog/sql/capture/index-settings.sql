@@ -83,17 +83,11 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
                 WHERE n ~ '^(?!allwrite\.)\w+\.')
 $$;
 
--- The same for these indexes and partition keys. NULL stands for all of them.
-CREATE OR REPLACE FUNCTION allwrite.index_setting_names(relations oid[]) RETURNS text[]
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
-  SELECT allwrite.settings_read_by(ARRAY(
-    SELECT DISTINCT f.function FROM allwrite.indexed_functions() f WHERE $1 IS NULL OR f.relation = ANY ($1)))
-$$;
-
 -- Every server calls this after DDL that may have changed an index or a function.
 CREATE OR REPLACE FUNCTION allwrite.settle_index_settings() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE names text[] := allwrite.index_setting_names(NULL);
+DECLARE
+  names text[] := allwrite.settings_read_by(ARRAY(SELECT DISTINCT f.function FROM allwrite.indexed_functions() f));
 BEGIN
   IF names = '{}' THEN RETURN; END IF;
   INSERT INTO allwrite.index_setting SELECT unnest(names) EXCEPT SELECT s.name FROM allwrite.index_setting s;

@@ -101,6 +101,14 @@ BEGIN
                UNION SELECT allwrite.implicit_settings(functions, trees) ORDER BY 1);
 END $$;
 
+-- The same for the build of an index, for which PostgreSQL fixes search_path.
+CREATE OR REPLACE FUNCTION allwrite.entry_settings(index oid) RETURNS text[]
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT coalesce((
+    SELECT array_remove(allwrite.tree_settings(concat(i.indexprs, ' ', i.indpred)), 'search_path') FROM pg_index i
+     WHERE i.indexrelid = index AND coalesce(i.indexprs, i.indpred) IS NOT NULL), '{}')
+$$;
+
 -- The same for a table's indexed_trees().
 CREATE OR REPLACE FUNCTION allwrite.observed_settings(relation oid) RETURNS text[]
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
@@ -233,9 +241,8 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE rebuilt record;
 BEGIN
   FOR rebuilt IN
-    SELECT i.indexrelid::regclass AS name, names FROM pg_index i,
-           array_remove(allwrite.tree_settings(concat(i.indexprs, ' ', i.indpred)), 'search_path') names
-     WHERE i.indexrelid = ANY (indexes) AND coalesce(i.indexprs, i.indpred) IS NOT NULL AND names <> '{}'
+    SELECT i.indexrelid::regclass AS name, names FROM pg_index i, allwrite.entry_settings(i.indexrelid) names
+     WHERE i.indexrelid = ANY (indexes) AND names <> '{}'
   LOOP
     RAISE WARNING 'index % was rebuilt on this node only', rebuilt.name
       USING DETAIL = format('Its entries may depend on %s.', array_to_string(rebuilt.names, ', ')),
