@@ -160,6 +160,7 @@ export const installSchema = async (
       exportPrefix,
     }),
     sqlFile('catalog/sql/ddl/rewrites.sql'),
+    sqlFile('catalog/sql/apply/copied-indexes.sql', { setExact: losslessSetClauses }),
     ddlSql,
     sqlFile('catalog/sql/capture/capture.sql', { currentSettings, usualSettings: defaultRowSettings, sharedCatalogs }),
     moveBuiltinSql('setseed', 'double precision') + sqlFile('catalog/sql/session/seed.sql'),

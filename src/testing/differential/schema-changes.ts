@@ -102,6 +102,17 @@ export const schemaChanges: Readonly<Record<string, Action>> = {
             `DO $$ BEGIN IF NOT EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass('unique${slot}') AND indisvalid) THEN CREATE INDEX IF NOT EXISTS unique${slot} ON t (id); DROP INDEX unique${slot}; END IF; END $$`,
           ],
   },
+  // REINDEX is local, and changes the order in which LIKE names the copies.
+  'like-after-reindex': {
+    forms: ['autocommit'],
+    make: ({ slot }) => [
+      `CREATE TABLE model${slot} (n int)`,
+      `CREATE INDEX tree${slot} ON model${slot} (n)`,
+      `CREATE INDEX ON model${slot} USING hash (n)`,
+      `REINDEX INDEX CONCURRENTLY tree${slot}`,
+      `CREATE TABLE modelled${slot} (LIKE model${slot} INCLUDING ALL)`,
+    ],
+  },
   // The index's expression fails for a deleted row, which an old snapshot can still see.
   'index-after-cleanup': {
     weight: 3,

@@ -268,6 +268,10 @@ BEGIN
     EXECUTE allwrite.role_call() USING statement;
   END IF;
   IF validity IS NOT NULL THEN PERFORM allwrite.restore_validity(validity, borrowed); END IF;
+  IF settings OPERATOR(pg_catalog.?) 'allwrite.copied_indexes' THEN
+    PERFORM allwrite.adopt_copied_indexes(
+      (settings OPERATOR(pg_catalog.->>) 'allwrite.copied_indexes')::pg_catalog.jsonb);
+  END IF;
   IF enum IS NOT NULL THEN
     PERFORM allwrite.adopt_label_oids(enum::pg_catalog.regtype, labels, (settings OPERATOR(pg_catalog.->>) 'allwrite.label_oids')::pg_catalog.oid[]);
   END IF;
