@@ -44,7 +44,7 @@ export { sqlFile } from './catalog/sql-file.ts'
 export { moveBuiltinSql, upcallSqlState } from './catalog/sql/builtins.ts'
 export { hiddenWriteState } from './catalog/hidden-writes.ts'
 export { sharedCatalogNames, sharedCatalogs } from './catalog/sql/ddl/ddl.ts'
-export { losslessSetClauses, losslessSettings, parsingSetClauses } from './catalog/sql/value-settings.ts'
+export { losslessSetClauses, losslessSettings, parsingSetClauses, rowSettings } from './catalog/sql/value-settings.ts'
 
 export type {
   CatalogFacts,

@@ -333,6 +333,8 @@ const inTokyo = async (table: string): Promise<pg.Client> => {
   return client
 }
 
+const cancelBuilds = 'select allwrite.raw_pg_cancel_backend(pid) from pg_stat_progress_create_index'
+
 const untilLogged = (number: number, text: string): Promise<unknown> =>
   until(
     `n${number} has logged "${text}"`,
@@ -359,8 +361,7 @@ test('a build that a restart has interrupted is repeated in the time zone of its
   await client.query('insert into visits values (25)')
   await assertAllEqual(cluster)
   // Otherwise the build could finish while the server stops, or begin again after the restart.
-  const cancel = `select allwrite.raw_pg_cancel_backend(pid) from pg_stat_progress_create_index`
-  await changeSilently(cluster, 2, cancel)
+  await changeSilently(cluster, 2, cancelBuilds)
   await on(2).query('checkpoint')
   assert.equal(await stateAt(2, 'visits_hour'), 'invalid')
   const victim = (await cluster.status()).find(({ id }) => id === 'n2')
@@ -397,4 +398,45 @@ test('an invalid index that reads the time zone is not rebuilt in another one', 
   assert.deepEqual(await atTen(2, 'calls'), [1])
   await client.end()
   await equalEverywhere()
+})
+
+test('a build is not repeated if its text search configuration has been renamed', async () => {
+  const client = await cluster.connect(1)
+  await client.query(`create text search configuration house (copy = simple); create table notes (t text);
+    create function words(t text) returns tsvector immutable language sql as 'select to_tsvector(t)'`)
+  await client.query(`set default_text_search_config = 'public.house'`)
+  await assertAllEqual(cluster)
+  const reader = await cluster.connect(2)
+  await reader.query('begin isolation level repeatable read; select 1')
+  await client.query('create index concurrently notes_words on notes using gin (words(t))')
+  await client.query('alter text search configuration house rename to home')
+  await client.end()
+  await assertAllEqual(cluster)
+  await changeSilently(cluster, 2, cancelBuilds)
+  await reader.end()
+  await untilLogged(2, 'notes_words; it remains invalid')
+  await on(1).query('drop table notes')
+  await equalEverywhere()
+})
+
+test('LIKE gives a table the same indexes on all nodes, although one node has rebuilt or is rebuilding them', async () => {
+  await on(1).query(`create table model (id int primary key, n int); create index model_tree on model (n);
+    create index model_hash on model using hash (n); comment on index model_tree is 'it''s a tree'`)
+  await assertAllEqual(cluster)
+  const copy = (name: string): Promise<unknown> =>
+    Promise.all([1, 2].map((number) => on(number).query(`create table ${name}${number} (like model including all)`)))
+  // On n2, the index now has a higher OID than the other.
+  await on(2).query('reindex index concurrently model_tree')
+  await copy('reordered')
+  const [reader, rebuilder] = [await cluster.connect(2), await cluster.connect(2)]
+  await reader.query('begin isolation level repeatable read; select 1')
+  const rebuild = rebuilder.query('reindex index concurrently model_pkey')
+  await until('the rebuild has begun', async () => (await stateAt(2, 'model_pkey_ccnew')) !== 'none', { msMax: 60_000 })
+  await copy('doubled')
+  await assertAllEqual(cluster)
+  await reader.end()
+  await rebuild
+  await rebuilder.end()
+  await equalEverywhere()
+  assert(!(await readFile(join(cluster.dir, 'n2', 'agent.log'), 'utf8')).includes('diverged'))
 })

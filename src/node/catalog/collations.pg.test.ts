@@ -144,10 +144,12 @@ test('an index that reads the time zone is made invalid, because a rebuild could
     CREATE FUNCTION folded(name text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT lower(name)';
     CREATE TABLE visit (name text COLLATE "und-x-icu", at timestamptz);
     CREATE INDEX by_day ON visit (name, local_day(at)); CREATE INDEX by_name ON visit (folded(name));
+    INSERT INTO allwrite.index_build VALUES ('by_day'::regclass, '{"TimeZone": "UTC", "DateStyle": "ISO, MDY"}');
     RESET timezone; UPDATE pg_collation SET collversion = '1' WHERE collname = 'und-x-icu'`)
   const { told, context: collations } = contextOf(context)
   await reindexChangedCollations(agent, collations)
   const { rows } = await agent.query('SELECT indexrelid::regclass::text AS name FROM pg_index WHERE NOT indisvalid')
   assert.deepEqual(rows, [{ name: 'by_day' }])
+  assert.equal((await agent.query('TABLE allwrite.index_build')).rowCount, 0)
   assert.match(told.join('\n'), /^rebuilding 2 indexes.*\n.*until you run REINDEX.*"public\.by_day"\}$/)
 })

@@ -73,7 +73,10 @@ const partitionsSql = `WITH ${changedCollations}
 /** Before an upgrade from release 0.4.0 or earlier, the function is missing. Such indexes then need REINDEX anyway. */
 const canFindSettingsSql = `SELECT WHERE to_regprocedure('allwrite.entry_settings(oid)') IS NOT NULL`
 
-const invalidateSql = (index: string): string => `UPDATE pg_index SET indisvalid = false
+/** The settings of a finished concurrent build must not be used to repair the index, because later writers' may differ. */
+const invalidateSql = (index: string): string => `
+  WITH finished AS (DELETE FROM allwrite.index_build WHERE index = ${quoteLiteral(index)}::regclass)
+  UPDATE pg_index SET indisvalid = false
   WHERE indexrelid = ${quoteLiteral(index)}::regclass AND allwrite.entry_settings(indexrelid) <> '{}' RETURNING indexrelid`
 
 const recordVersionsSql = `DO $$ DECLARE changed regcollation; BEGIN

@@ -113,15 +113,12 @@ const prefixed = sqlFunction('prefixed(text)', "as $$ select concat(current_sett
 const nested = `${prefixed}; ${sqlFunction('keyed(text)', "as 'select public.prefixed($1)'")}`
 const index = 'create index on card (keyed(pan))'
 const concurrently = 'create index concurrently on card (keyed(pan))'
-/** A concurrent build needs an earlier index that reads the setting. No query can use this one. */
-const firstIndex = 'create index card_first on card (keyed(pan)) where false'
 const lookup = "keyed(pan) = 'ka'"
 
 const cases: Readonly<Record<string, readonly [condition: string, ...statements: string[]]>> = {
   'an expression': [lookup, keyed, index],
   'a predicate': [lookup, keyed, `create index on card (id) where ${lookup}`],
   'a nested function': [lookup, nested, index],
-  'a concurrent build': [lookup, nested, firstIndex, concurrently],
   'a function that is replaced later': [lookup, sqlFunction('keyed(text)', "return 'k' || $1"), index, keyed],
   'an exclusion constraint': [lookup, keyed, 'alter table card add exclude (keyed(pan) with =, id with =)'],
   'a constant call': ["keyed('') || pan = 'ka'", keyed, "create index on card ((keyed('') || pan))"],
@@ -265,31 +262,11 @@ test('REINDEX warns that other nodes keep the entries of an index that reads a s
   }
 })
 
-test('such an index has the rows written during a concurrent build, also if it is interrupted', { skip }, async () => {
-  const [home, other] = [await bench.on(1), await bench.on(2)]
-  await bench.setUp(freshTable, keyed.replace('NAME', 'app.build'))
-  await home.query(`set app.build = 'k'; ${firstIndex}`)
-  await assertAllEqual(bench.cluster())
-  // The build on n2 waits for this snapshot.
-  await other.query('begin isolation level repeatable read; select 1')
-  await home.query(concurrently)
-  const waiting = "from pg_stat_progress_create_index where phase = 'waiting for old snapshots'"
-  await bench.withClient(2, (client) => until('n2 waits', () => valueOf(client, `select true ${waiting}`)))
-  await home.query("insert into card values (2, 'a')")
-  await bench.withClient(2, async (client) => {
-    await client.query("set app.build = 'k'; set allwrite.consistency = 'cluster'")
-    await client.query("insert into card values (3, 'a')")
-  })
-  await other.query('commit')
-  await assertFound('app.build', lookup, 3)
-
-  await home.query('drop index card_keyed_idx')
-  await other.query('begin isolation level repeatable read; select 1')
-  await home.query(concurrently)
-  const cancel = `select allwrite.raw_pg_cancel_backend(pid) ${waiting}`
-  await bench.withClient(2, (client) => until('the build on n2 is cancelled', () => valueOf(client, cancel)))
-  await other.query('rollback')
-  await assertFound('app.build', lookup, 3)
+test('such an index cannot be built concurrently, even if the table already has one', { skip }, async () => {
+  const home = await bench.on(1)
+  await bench.setUp(freshTable, nested.replace('NAME', 'app.build'))
+  await home.query(`set app.build = 'k'; ${index}`)
+  await assertRejected(home, concurrently, /without CONCURRENTLY/)
 })
 
 test('an index cannot depend on a built-in setting that other nodes do not receive', { skip }, async () => {

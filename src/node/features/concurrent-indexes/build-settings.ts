@@ -7,7 +7,7 @@
  * @module
  */
 import type pg from 'pg'
-import type { Query } from '../../feature-api.ts'
+import { rowSettings, type Query } from '../../feature-api.ts'
 import type { Author } from './build.ts'
 
 const rememberSql = `INSERT INTO allwrite.index_build
@@ -18,12 +18,20 @@ const rememberSql = `INSERT INTO allwrite.index_build
 const finished = `FROM allwrite.index_build b
   WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_index i WHERE i.indexrelid = b.index AND NOT i.indisvalid)`
 
-const settingsSql = `SELECT coalesce((SELECT settings FROM allwrite.index_build WHERE index = $1),
-  CASE WHEN allwrite.entry_settings($1) = '{}' THEN '{}'::pg_catalog.jsonb END)::text AS settings`
+/** Finds no row unless each setting that the index may read is stored, and still has its meaning. */
+const settingsSql = `SELECT settings::text
+  FROM coalesce((SELECT b.settings FROM allwrite.index_build b WHERE b.index = $1), '{}') settings
+ WHERE allwrite.entry_settings($1) <@ ARRAY(
+   SELECT pg_catalog.lower(key) FROM pg_catalog.jsonb_each_text(settings)
+    WHERE key <> 'default_text_search_config' OR pg_catalog.pg_input_is_valid(value, 'regconfig'))`
 
 /** @param index the quoted and qualified name of an index whose build has begun */
-export const rememberSettings = (applier: pg.Client, index: string, { settings }: Author): Promise<unknown> =>
-  applier.query(rememberSql, [index, JSON.stringify(settings)])
+export const rememberSettings = async (applier: pg.Client, index: string, { settings }: Author): Promise<void> => {
+  // Custom settings may be secrets, and no index that reads one is built concurrently.
+  const builtIn = Object.entries(settings).filter(([name]) => name in rowSettings)
+  await forgetFinishedBuilds(applier)
+  await applier.query(rememberSql, [index, JSON.stringify(Object.fromEntries(builtIn))])
+}
 
 export const hasFinishedBuilds = async (query: Query): Promise<boolean> =>
   (await query(`SELECT ${finished} LIMIT 1`)).length > 0

@@ -1,9 +1,5 @@
 /** Journals CREATE and DROP INDEX CONCURRENTLY as one row of `allwrite.concurrent` (index-builds.ts). */
 
--- The settings of this node's unfinished builds (build-settings.ts).
-CREATE TABLE IF NOT EXISTS allwrite.index_build (index oid PRIMARY KEY, settings jsonb NOT NULL);
-REVOKE ALL ON allwrite.index_build FROM PUBLIC;
-
 -- Chooses an index name as PostgreSQL does (ChooseIndexName, makeObjectName). It runs on the origin node, so that all
 -- nodes use the same name.
 CREATE OR REPLACE FUNCTION allwrite.choose_index_name(target oid, columns text[]) RETURNS text
@@ -36,16 +32,20 @@ $$;
 CREATE OR REPLACE FUNCTION allwrite.insert_concurrent(
   secret text, id uuid, kind text, statement text, schema_name text, table_name text, index_name text, settings jsonb) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-DECLARE names name[] := allwrite.names_in(substring(statement FROM '\(.*')); functions oid[];
+DECLARE names name[] := allwrite.names_in(substring(statement FROM '\(.*')); functions oid[]; named text[];
 BEGIN
   PERFORM allwrite.assert_agent(secret);
   -- The index does not exist yet, so each name in its definition stands for all functions that have it.
   functions := ARRAY(SELECT p.oid FROM pg_proc p WHERE p.proname = ANY (names) AND p.provolatile = 'i'
                      UNION SELECT o.oprcode FROM pg_operator o WHERE o.oid >= 16384 AND strpos(statement, o.oprname) > 0);
   PERFORM allwrite.reject_unreplicated_settings(functions);
-  PERFORM allwrite.check_concurrent_settings(allwrite.named_settings(functions),
-    to_regclass(quote_ident(schema_name) || '.' || quote_ident(table_name)));
-  settings := settings || coalesce(allwrite.user_setting_values(allwrite.settings_read_by(functions)), '{}');
+  -- A node that is still building would index later rows under this session's values, and not under their writers'.
+  named := allwrite.named_settings(functions);
+  IF named <> '{}' THEN
+    RAISE EXCEPTION 'an index that reads a parameter cannot be built concurrently'
+      USING ERRCODE = '0A000', DETAIL = format('The index may read %s.', array_to_string(named, ', ')),
+        HINT = 'Create the index without CONCURRENTLY.';
+  END IF;
   INSERT INTO allwrite.concurrent VALUES (id, kind, statement, schema_name, table_name, index_name, allwrite.session_role(), settings);
 END $$;
 

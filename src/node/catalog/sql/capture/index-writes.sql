@@ -13,6 +13,10 @@ CREATE OR REPLACE FUNCTION allwrite.mark_index_write() RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 AS 'LOCK allwrite.index_write_marker IN ACCESS SHARE MODE';
 
+-- The settings of this node's unfinished builds (features/concurrent-indexes/build-settings.ts).
+CREATE TABLE IF NOT EXISTS allwrite.index_build (index oid PRIMARY KEY, settings jsonb NOT NULL);
+REVOKE ALL ON allwrite.index_build FROM PUBLIC;
+
 -- Returns the replicated settings that these functions read by name.
 CREATE OR REPLACE FUNCTION allwrite.named_settings(functions oid[]) RETURNS text[]
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -294,17 +298,4 @@ BEGIN
   IF functions = '{}' THEN RETURN false; END IF;
   RETURN EXISTS (SELECT FROM pg_proc p WHERE p.oid = ANY (functions) AND allwrite.own_write(p.xmin))
       OR EXISTS (SELECT FROM pg_operator o WHERE o.oprcode::oid = ANY (functions) AND allwrite.own_write(o.xmin));
-END $$;
-
--- A concurrent build is not ordered with the table's writers, so the trigger must already observe its named_settings().
-CREATE OR REPLACE FUNCTION allwrite.check_concurrent_settings(names text[], relation regclass) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-  IF names = '{}' THEN RETURN; END IF;
-  IF NOT names <@ allwrite.observed_settings(relation) THEN
-    RAISE EXCEPTION 'the first index of a table that reads a parameter cannot be built concurrently'
-      USING ERRCODE = '0A000', DETAIL = format('The index may read %s.', array_to_string(names, ', ')),
-        HINT = 'Create the index without CONCURRENTLY.';
-  END IF;
-  PERFORM allwrite.require_settings(names, relation);
 END $$;
