@@ -419,20 +419,31 @@ test('a build is not repeated if its text search configuration has been renamed'
   await equalEverywhere()
 })
 
-test('LIKE gives a table the same indexes on all nodes, although one node has rebuilt or is rebuilding them', async () => {
-  await on(1).query(`create table model (id int primary key, n int); create index model_tree on model (n);
-    create index model_hash on model using hash (n); comment on index model_tree is 'it''s a tree'`)
+test('LIKE gives a table the same indexes on all nodes, although one has rebuilt or is rebuilding them', async () => {
+  await on(1).query(`create schema hidden; create function hidden.half(int) returns int immutable return $1 / 2;
+    create table model (id int primary key, parent int, kind varchar(9), constraint model_one unique (id, kind));
+    alter table model add unique (id, kind) deferrable;
+    create unique index model_tree on model (id); comment on index model_tree is 'a tree';
+    create index on model using hash (id);
+    create index model_some on model (parent) where kind in ('x', 'y');
+    create index on model (parent) where hidden.half(id) between 1 and 5 and kind is not null;
+    create role copier; grant select on model to copier; grant all on schema public to copier`)
   await assertAllEqual(cluster)
-  const copy = (name: string): Promise<unknown> =>
-    Promise.all([1, 2].map((number) => on(number).query(`create table ${name}${number} (like model including all)`)))
-  // On n2, the index now has a higher OID than the other.
-  await on(2).query('reindex index concurrently model_tree')
-  await copy('reordered')
+  const copy = (number: number, name: string): Promise<unknown> =>
+    on(number).query(`create schema ${name}
+        create table parts (like public.model including all) partition by list (id)
+        create table part1 partition of parts for values in (1);
+      create table ${name}.part2 partition of ${name}.parts default;
+      set local role copier; create table ${name} (like model including all, foreign key (parent) references ${name} (id))`)
+  // On n2, each of these gets a higher OID than the index whose copy has a similar name.
+  for (const index of ['one', 'tree', 'some']) await on(2).query(`reindex index concurrently model_${index}`)
+  for (const number of [1, 2]) await copy(number, `reordered${number}`)
   const [reader, rebuilder] = [await cluster.connect(2), await cluster.connect(2)]
   await reader.query('begin isolation level repeatable read; select 1')
   const rebuild = rebuilder.query('reindex index concurrently model_pkey')
   await until('the rebuild has begun', async () => (await stateAt(2, 'model_pkey_ccnew')) !== 'none', { msMax: 60_000 })
-  await copy('doubled')
+  await copy(1, 'doubled')
+  assert.equal(await outcomeOf(copy(2, 'refused')), '0A000')
   await assertAllEqual(cluster)
   await reader.end()
   await rebuild

@@ -267,6 +267,10 @@ test('such an index cannot be built concurrently, even if the table already has 
   await bench.setUp(freshTable, nested.replace('NAME', 'app.build'))
   await home.query(`set app.build = 'k'; ${index}`)
   await assertRejected(home, concurrently, /without CONCURRENTLY/)
+  await home.query(`create function spelled(int) returns uuid immutable return md5(keyed($1::text))::uuid;
+    create cast (int as uuid) with function spelled`)
+  await assertRejected(home, 'create index concurrently on card ((id::uuid))', /without CONCURRENTLY/)
+  await home.query('drop function spelled cascade')
 })
 
 test('an index cannot depend on a built-in setting that other nodes do not receive', { skip }, async () => {

@@ -37,7 +37,10 @@ BEGIN
   PERFORM allwrite.assert_agent(secret);
   -- The index does not exist yet, so each name in its definition stands for all functions that have it.
   functions := ARRAY(SELECT p.oid FROM pg_proc p WHERE p.proname = ANY (names) AND p.provolatile = 'i'
-                     UNION SELECT o.oprcode FROM pg_operator o WHERE o.oid >= 16384 AND strpos(statement, o.oprname) > 0);
+                     UNION SELECT o.oprcode FROM pg_operator o WHERE o.oid >= 16384 AND strpos(statement, o.oprname) > 0
+                     UNION SELECT p.oid FROM pg_cast c JOIN pg_proc p ON p.oid = c.castfunc
+                            WHERE p.oid >= 16384 AND p.provolatile = 'i'
+                              AND (c.castcontext = 'i' OR statement ~* '::|\mcast\M'));
   PERFORM allwrite.reject_unreplicated_settings(functions);
   -- A node that is still building would index later rows under this session's values, and not under their writers'.
   named := allwrite.named_settings(functions);

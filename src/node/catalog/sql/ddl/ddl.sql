@@ -375,8 +375,9 @@ BEGIN
      OR tag = 'CREATE INDEX' AND EXISTS (SELECT FROM pg_class c WHERE c.oid = ANY (made) AND c.relkind = 'I') THEN
     settings := settings || allwrite.index_validity(relations);
   END IF;
-  IF tag IN ('CREATE TABLE', 'CREATE SCHEMA') AND allwrite.has_word(statement, 'including') THEN
-    settings := settings || allwrite.copied_indexes(made);
+  IF tag IN ('CREATE TABLE', 'CREATE SCHEMA')
+     AND (allwrite.has_word(statement, 'including') OR allwrite.has_word(statement, 'partition')) THEN
+    settings := settings || allwrite.copied_indexes(statement, made);
   END IF;
   FOR labels IN SELECT * FROM allwrite.written_labels() WHERE tag IN ('CREATE TYPE', 'ALTER TYPE') LOOP
     settings := settings || labels.settings;
