@@ -297,7 +297,7 @@ test('a row that a node accepted before its index was ready is also applied on n
   await on(1).query('create index concurrently wide_t on wide (t)')
   const tooLarge = `select string_agg(md5(n::text), '') from generate_series(1, 500) n`
   assert.equal(await outcomeOf(on(1).query(`insert into wide values (1, (${tooLarge}))`)), '54000')
-  assert.equal(await stateAt(2, 'wide_t'), 'invalid')
+  await until('the build has begun at n2', async () => (await stateAt(2, 'wide_t')) === 'invalid', { msMax: 60_000 })
   await on(2).query(`insert into wide values (2, (${tooLarge}))`)
   await reader.query('rollback')
   await reader.end()
