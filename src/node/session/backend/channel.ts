@@ -318,8 +318,7 @@ export class Channel {
         return
       case backendType.complete:
         if (roundTrip && !roundTrip.options.ready) roundTrip.result.tag = readTag(buffer, start, end)
-        if (!this.notifications.isEmpty && readTag(buffer, start, end) === 'UNLISTEN')
-          this.notifications.mayBeUnwanted = true
+        if (!this.notifications.isEmpty) this.notifications.mayBeUnwanted = true
         break
       case backendType.value:
         if (roundTrip) roundTrip.result.value = readFunctionValue(buffer.subarray(start, end))

@@ -21,7 +21,7 @@ export class HeldNotifications {
   #bytes = 0
   /** True during a request that may run several transactions. */
   isInRequest = false
-  /** True if an UNLISTEN has run since the first of the notifications arrived. */
+  /** True if a statement, which may have run UNLISTEN, has ended since the first of the notifications arrived. */
   mayBeUnwanted = false
 
   constructor(deliver: (frame: Buffer) => void) {

@@ -677,6 +677,8 @@ export const scripts: Readonly<Record<string, Step[]>> = {
     ...q('begin; notify a; commit and chain', 'unlisten a', 'rollback'),
     ...q('begin; notify a; commit; begin', 'unlisten *', 'commit', 'listen a'),
     ...x(...run('begin'), ...run('notify a'), ...run('commit'), ...run('unlisten a'), sync),
+    ...q('listen a', "begin; notify a; commit; do 'begin unlisten a; end'", 'listen a'),
+    ...x(...run('begin'), ...run('notify a'), ...run('commit'), ...run('discard all'), sync),
   ],
   'a prepared utility command after a failed DISCARD ALL': [
     'notify a',
