@@ -8,7 +8,7 @@
  *
  * Limits: rows of partitions with text bounds are not moved, and CHECK constraints that compare text are not rechecked.
  * Partitions with misplaced rows are logged. An index whose entries may depend on settings is made invalid instead of
- * being rebuilt, because the values of its writers are unknown.
+ * being rebuilt, because the settings under which its rows were written are unknown.
  *
  * @module
  */

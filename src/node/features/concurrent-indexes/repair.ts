@@ -102,7 +102,7 @@ export const findIndex = async (
 }
 
 const unknownSettings = new Error(
-  'the index may read settings; run REINDEX in a session that has the values of its writers',
+  'the index may read settings; run REINDEX in a session with the settings of the application',
 )
 
 interface Unfinished {

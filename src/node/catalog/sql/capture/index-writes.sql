@@ -105,7 +105,7 @@ BEGIN
                UNION SELECT allwrite.implicit_settings(functions, trees) ORDER BY 1);
 END $$;
 
--- The same for the build of an index, for which PostgreSQL fixes search_path.
+-- Returns the tree_settings() of an index, except search_path, which PostgreSQL fixes during a build.
 CREATE OR REPLACE FUNCTION allwrite.entry_settings(index oid) RETURNS text[]
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT coalesce((
@@ -113,7 +113,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
      WHERE i.indexrelid = index AND coalesce(i.indexprs, i.indpred) IS NOT NULL), '{}')
 $$;
 
--- The same for a table's indexed_trees().
+-- Returns the tree_settings() of a table's indexed_trees().
 CREATE OR REPLACE FUNCTION allwrite.observed_settings(relation oid) RETURNS text[]
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE trees text := allwrite.indexed_trees(relation);
