@@ -32,7 +32,7 @@ const movableState = /advisory_(lock|unlock_all)|^listen|^prepare/m
 const mayChangeState =
   /@\.\w+\(|set_config|advisory_unlock|@\.(audited|booked)|^(do|copy|create|alter|drop|truncate|unlisten) /m
 /** The other utility commands, and views. They count only if their transaction has committed. */
-const mayCommitState = /\btv\b|^(set|reset|discard|deallocate|execute|fetch|move|close|analyze) /m
+const mayCommitState = /\btv\b|^(set|reset|discard|deallocate|execute|fetch|move|close|analyze|vacuum) /m
 
 /** Matches a history from the first statement that may raise the isolation level. A history shows no parameters. */
 export const sinceFixedSnapshot = /(repeatable read|serializable|set_config\(\$1)[^]*/

@@ -107,6 +107,22 @@ test('after a kill, a later snapshot is accepted only if the whole transaction h
   await assert.rejects(resultOf('select 1'), Failure)
 })
 
+test('a later snapshot is accepted if its transaction has sent the last step before the kill', async () => {
+  for (const side of [lane.plain, lane.cluster])
+    await side.query(
+      `create function @.logged() returns bigint return ${side === lane.plain ? '(select count(*) from @.log)' : '1'}`,
+    )
+  const lateGate = { ...gate, hasStarted: false, arrive: () => Promise.resolve(void (lateGate.hasStarted = true)) }
+  const steps = [
+    { session: 1, messages: [query('begin isolation level repeatable read', 'select 1')] },
+    { session: 2, messages: [query(write)] },
+    { session: 1, messages: [query('select 2')] },
+    { session: 1, messages: [query('select @.logged()')], fault: { boundary: 0, waits: true } },
+  ]
+  const verdict = await playSequential(lane, { ...scriptOf(), steps }, lateGate)
+  assert.deepEqual(await verdict(), ['has a later snapshot'])
+})
+
 test('after a Parse and a Flush, the snapshot of the Bind is accepted, and no other', async () => {
   for (const side of [lane.plain, lane.cluster])
     await side.query(

@@ -203,16 +203,14 @@ function* combinations([first, ...rest]: readonly Played[]): Generator<PlainStep
  * steps may therefore have run: those of one transaction that is open during the kill move behind other sessions' steps.
  */
 const replayOrders = (played: readonly Played[]): Played[][] =>
-  played.flatMap((last, cut) => {
+  played.flatMap((_, cut) => {
     if (played[cut + 1]?.followsKill !== true) return []
     const before = played.slice(0, cut + 1)
-    const others = new Set(before.map(({ step }) => step.session).filter((session) => session !== last.step.session))
-    return [...others].flatMap((session) => {
+    return [...new Set(before.map(({ step }) => step.session))].flatMap((session) => {
       const own = before.filter(({ step }) => step.session === session)
       const open = own.slice(own.findLastIndex(({ responses }) => responses.flat().at(-1)?.startsWith('Z I')) + 1)
-      return open.length === 0
-        ? []
-        : [[...before.filter((one) => !open.includes(one)), ...open, ...played.slice(cut + 1)]]
+      const order = [...before.filter((one) => !open.includes(one)), ...open, ...played.slice(cut + 1)]
+      return order.every((one, at) => one === played[at]) ? [] : [order]
     })
   })
 
