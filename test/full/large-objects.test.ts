@@ -458,6 +458,19 @@ replicates('deletes and truncations are replicated after a rolled-back statement
   assert.equal(await bench.everywhere('select count(*) from emptied'), '0')
 })
 
+replicates(
+  'a delete is replicated after a ROLLBACK TO in the extended protocol has left streaming paused',
+  async () => {
+    await bench.setUp('create table twin (a int primary key, b int unique); insert into twin values (1, 1), (2, 2)')
+    const client = await bench.on(1)
+    const prepared = (text: string) => client.query({ text, name: text })
+    await client.query('begin; savepoint s')
+    assert.equal(await outcomeOf(prepared('insert into twin values (0, 1) on conflict (a) do nothing')), '23505')
+    for (const text of ['rollback to s', 'delete from twin where a = 2', 'commit']) await prepared(text)
+    assert.equal(await bench.everywhere('select count(*) from twin'), '1')
+  },
+)
+
 replicates('a transaction that becomes READ ONLY while streaming is paused is rejected and loses nothing', async () => {
   await bench.setUp(
     'create table couple (a int primary key, b int unique); insert into couple select n, n from generate_series(1, 9) n',

@@ -65,7 +65,7 @@ export class Driver {
     return this.features.has('spelling') ? this.pick(stem.toUpperCase() + suffix, `"${stem}${suffix}"`) : stem + suffix
   }
 
-  #begin(): string {
+  begin(): string {
     this.#isInBlock = true
     // If two sessions were SERIALIZABLE, their failures would depend on each server's plans and page layout.
     const level = this.session === 1 && this.features.has('serializable') ? 'serializable' : 'repeatable read'
@@ -82,7 +82,7 @@ export class Driver {
 
   #control(): string {
     const { random, features, pick } = this
-    if (random.chance(this.#isInBlock ? 0.04 : 0.93)) return this.#begin()
+    if (random.chance(this.#isInBlock ? 0.04 : 0.93)) return this.begin()
     if (features.has('savepoint') && random.chance(0.6)) {
       const verb = this.status === 'E' || random.chance(0.5) ? pick('rollback to', 'rollback work to') : 'release'
       if (this.#savepoints.length > 0 && random.chance(0.6))

@@ -26,6 +26,7 @@ export const createSchema = `
   create table @.t (id int primary key, v int not null check (v >= 0), note text);
   create table @.child (id int primary key, t int references @.t deferrable initially deferred);
   create table @.audited (id int primary key, v int);
+  create table @.pair (id int primary key, other int unique);
   create table @.log (id int, what text);
   create table @.lists (id int primary key, items text not null);
   create table @.numbered (
@@ -63,9 +64,10 @@ export const listCount = 3
 export const resetRows = `
   delete from @.child; delete from @.t; delete from @.audited; delete from @.log; delete from @.numbered;
   delete from @.booked; delete from @.lists; insert into @.lists select k, '' from generate_series(0, ${listCount - 1}) k;
-  insert into @.t select s * 100 + k, k, 'row' from generate_series(1, 3) s, generate_series(1, 3) k`
+  insert into @.t select s * 100 + k, k, 'row' from generate_series(1, 3) s, generate_series(1, 3) k;
+  delete from @.pair; insert into @.pair select id, id from @.t`
 
-export const selectContents = ['t', 'child', 'audited', 'booked', 'log', 'numbered', 'shape']
+export const selectContents = ['t', 'child', 'audited', 'booked', 'pair', 'log', 'numbered', 'shape']
   .map((table) => `select '${table} ' || left(x::text, 200) || ' ' || length(x::text) from @.${table} x`)
   .join(' union all ')
 

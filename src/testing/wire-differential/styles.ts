@@ -135,6 +135,23 @@ export const styles: Readonly<Record<string, (driver: Driver) => Dialogue<unknow
     const events = yield* driver.send([...begin, query('savepoint auto'), ...driver.call(driver.work()), sync])
     return events.some(isError) && (yield* driver.send([query('rollback to savepoint auto')]))
   },
+  // An ORM tries a statement in a savepoint. An upsert that fails in its second index pauses the transaction's streaming.
+  *nested(driver) {
+    if (driver.status === 'E') return yield* simple(driver)
+    const { pick } = driver
+    const key = driver.session * 100
+    const send = (...[sql, ...values]: Statement): Dialogue<readonly string[]> =>
+      driver.send(pick([query(inline(sql, values))], [...driver.call([sql, ...values]), sync]))
+    const upsert: Statement = ['insert into @.pair values ($1, $2) on conflict (id) do nothing', key, key + 1]
+    if (driver.status === 'I') yield* send(driver.begin())
+    yield* send('savepoint nested')
+    for (let left = pick(1, 2); left > 0; left--)
+      if ((yield* send(...pick<Statement>(upsert, ['lock table @.missing'], driver.work()))).some(isError))
+        yield* send('rollback to nested')
+    if (driver.random.chance(0.5)) return undefined
+    yield* send('delete from @.pair where id = $1', key + pick(2, 3))
+    return yield* send('commit')
+  },
   copy(driver) {
     const { random, pick } = driver
     const key = driver.session * 100 + 10 + random.int(80)

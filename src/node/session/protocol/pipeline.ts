@@ -371,7 +371,9 @@ class BatchRequest extends Execution {
     // The server skips the rest of the batch, unless this statement ends the transaction.
     if (core.state === 'failed') {
       this.#segment.usesPortal = true
-      this.#segment.push(this.#bytes, { kind: 'execute', plan })
+      // Of these statements, only ROLLBACK TO can succeed, so only its effects are recorded.
+      if (plan.statement?.kind === 'rollback_to') this.#segment.execute(this.#bytes, plan)
+      else this.#segment.push(this.#bytes, { kind: 'execute', plan })
       return this.#send()
     }
     if (plan.kind === 'procedure') return this.#runInTransaction(plan)
