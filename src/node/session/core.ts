@@ -542,7 +542,10 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
 
   /** Called on every backend error. */
   onBackendError(): void {
-    if (this.request.hasDdl || this.work.mayHaveUndecodedWrites) this.#mayBeExcluded = true
+    const { mayHaveUndecodedWrites, mayHaveExcluded, savepoints } = this.work
+    // After ROLLBACK TO, a needless safeguard could take the transaction's snapshot, for example before a LOCK TABLE.
+    const isNeedless = savepoints.length > 0 && !mayHaveExcluded
+    if (this.request.hasDdl || (mayHaveUndecodedWrites && !isNeedless)) this.#mayBeExcluded = true
   }
 
   /** Call it before excluding the backend's writes from decoding. However the request ends, `restoreSafeguards` then follows. */

@@ -105,3 +105,45 @@ test('SERIALIZABLE transactions that store their ID and snapshot do not conflict
     )
   })
 })
+
+test('errors in a savepoint take no snapshot, so a transaction that retries its LOCK TABLE sees the holder’s rows', async () => {
+  await createGrants()
+  const failing = ['lock table grants nowait', 'fetch 1 from missing', "set timezone = 'nowhere'"]
+  for (const isPrepared of [false, true])
+    await bench.withClient(1, async (reader) => {
+      const send = (text: string) => reader.query(isPrepared ? { text, name: text } : text)
+      const holder = await bench.on(1)
+      await holder.query('begin')
+      await holder.query(`insert into grants values ('${isPrepared}')`)
+      await reader.query('begin isolation level repeatable read; savepoint s')
+      for (const text of [...failing, ...failing]) {
+        await assert.rejects(send(text))
+        await send('rollback to s')
+      }
+      await holder.query('commit')
+      await send('lock table grants')
+      assert.equal(await valueOf(reader, 'select count(*) from grants where name = $1', [String(isPrepared)]), '1')
+      await send('commit')
+    })
+})
+
+test('writes are replicated after a command that creates a table has failed in a savepoint', async () => {
+  await createGrants()
+  const rows = 'select 1 / (n - 1) as n from generate_series(1, 1) n'
+  const failing = [
+    `create table failed as ${rows}`,
+    `create temp table failed as ${rows}`,
+    `select * into temp failed from (${rows}) r`,
+    `explain analyze create table failed as ${rows}`,
+    "do $$ begin create table failed (n int default 'x'); end $$",
+  ]
+  const client = await bench.on(1)
+  for (const text of failing) {
+    await client.query('begin; savepoint s')
+    await assert.rejects(client.query(text))
+    await client.query('rollback to s')
+    await client.query('insert into grants values ($1)', [text])
+    await client.query('commit')
+  }
+  assert.equal(await bench.everywhere('select count(*) from grants'), String(failing.length))
+})

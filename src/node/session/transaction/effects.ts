@@ -18,10 +18,22 @@ import { recordAllocation } from './proven-code.ts'
 
 const cursorCommands: ReadonlySet<string> = new Set(['FETCH', 'MOVE', 'CLOSE CURSOR', 'CLOSE CURSOR ALL'])
 const queryCommands: ReadonlySet<string> = new Set(['SELECT', 'INSERT', 'UPDATE', 'DELETE', 'MERGE'])
+/** DDL in the functions that a query calls is never excluded from decoding. */
+const neverExcluded: ReadonlySet<string> = new Set([
+  ...queryCommands,
+  ...cursorCommands,
+  ...['BEGIN', 'START TRANSACTION', 'SAVEPOINT', 'RELEASE', 'ROLLBACK', 'SET', 'RESET', 'SHOW', 'SET CONSTRAINTS'],
+  ...['LOCK TABLE', 'LISTEN', 'UNLISTEN', 'CHECKPOINT', ''],
+])
+
+/** SELECT INTO and CREATE TABLE AS have the tag of a query. */
+const mayBeExcluded = ({ statement, changes }: Plan): boolean =>
+  statement === undefined || !neverExcluded.has(statement.tag) || changes?.ddl === true || changes?.temporary === true
 
 export function recordEffects(core: Core, plan: Plan): void {
   const { changes, statement } = plan
   if (isJournaled(plan)) core.work.journaled = true
+  core.work.mayHaveExcluded ||= mayBeExcluded(plan)
   // A failed statement may have paused the transaction's streaming, which `unseen_writes()` resumes.
   if (statement?.kind === 'rollback_to') core.work.mayHaveUndecodedWrites = true
   // An error before a query makes the server skip it, so the query counts only until the next ROLLBACK TO.

@@ -68,6 +68,8 @@ export class Transaction {
   since = 0n
   /** True if code or a command ran whose writes may not be visible to logical decoding. */
   mayHaveUndecodedWrites = false
+  /** False if none of its statements can have begun an exclusion from decoding (catalog/sql/ddl/decoding-exclusion.sql). */
+  mayHaveExcluded = false
   /** True if opaque or proven code ran. */
   code = false
   /** True if the transaction relies on a proof about its functions or triggers (proven-code.ts). */
