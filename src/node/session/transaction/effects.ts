@@ -22,13 +22,15 @@ const queryCommands: ReadonlySet<string> = new Set(['SELECT', 'INSERT', 'UPDATE'
 const neverExcluded: ReadonlySet<string> = new Set([
   ...queryCommands,
   ...cursorCommands,
-  ...['BEGIN', 'START TRANSACTION', 'SAVEPOINT', 'RELEASE', 'ROLLBACK', 'SET', 'RESET', 'SHOW', 'SET CONSTRAINTS'],
-  ...['LOCK TABLE', 'LISTEN', 'UNLISTEN', 'CHECKPOINT', ''],
+  ...'BEGIN,START TRANSACTION,SAVEPOINT,RELEASE,ROLLBACK,SET,RESET,SHOW,SET CONSTRAINTS'.split(','),
+  ...'LOCK TABLE,LISTEN,UNLISTEN,CHECKPOINT'.split(','),
 ])
 
 /** SELECT INTO and CREATE TABLE AS have the tag of a query. */
 const mayBeExcluded = ({ statement, changes }: Plan): boolean =>
-  statement === undefined || !neverExcluded.has(statement.tag) || changes?.ddl === true || changes?.temporary === true
+  changes?.ddl === true ||
+  changes?.temporary === true ||
+  (statement?.kind !== 'empty' && !neverExcluded.has(statement?.tag ?? ''))
 
 export function recordEffects(core: Core, plan: Plan): void {
   const { changes, statement } = plan
