@@ -44,6 +44,7 @@ const workloads = {
   'block: FOR UPDATE, UPDATE': (id) => ['begin', `select from item where id = ${id} for update`, update(id), 'commit'],
   'block: SET LOCAL, UPDATE': (id) => ['begin', `set local app.tenant = '${id}'`, update(id), 'commit'],
   'block: SAVEPOINT, UPDATE': (id) => ['begin', 'savepoint s', update(id), 'release s', 'commit'],
+  'block: ROLLBACK TO, UPDATE': (id) => ['begin', 'savepoint s', 'rollback to s', update(id), 'commit'],
 }
 
 const prepare = async (client) => {

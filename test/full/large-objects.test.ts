@@ -471,6 +471,16 @@ replicates(
   },
 )
 
+replicates('a delete is replicated while streaming is paused, even if track_counts has hidden it', async () => {
+  await bench.setUp('create table duo (a int primary key, b int unique); insert into duo values (1, 1), (2, 2)')
+  const client = await bench.on(1)
+  await client.query('begin; savepoint s')
+  assert.equal(await outcomeOf(client.query('insert into duo values (0, 1) on conflict (a) do nothing')), '23505')
+  await client.query('rollback to s; set local track_counts = off; delete from duo where a = 2; reset track_counts')
+  await client.query('commit')
+  assert.equal(await bench.everywhere('select count(*) from duo'), '1')
+})
+
 replicates('a transaction that becomes READ ONLY while streaming is paused is rejected and loses nothing', async () => {
   await bench.setUp(
     'create table couple (a int primary key, b int unique); insert into couple select n, n from generate_series(1, 9) n',

@@ -23,11 +23,11 @@ import { join } from 'node:path'
 import { deferred, type Deferred } from '../../core/deferred.ts'
 import { receiveChunks } from '../../wire/direct-io.ts'
 import { AllwriteError, assert } from '../../core/errors.ts'
-import type { QualifiedName } from '../catalog/relations.ts'
 import { rowSettings } from '../catalog/sql/value-settings.ts'
 import { createMessageSplitter, standbyStatusUpdate } from '../../wire/pgoutput/copy-stream.ts'
 import { parseErrorFields } from '../../wire/pgwire/errors.ts'
 import { createDecoder, type StreamedTransaction } from './decoder.ts'
+import type { ReadRelation } from './keys.ts'
 
 /** The interval at which the slot's confirmed position advances, in ms. It bounds the retained WAL. */
 const statusMs = 1_000
@@ -49,7 +49,7 @@ export interface CapturedTransaction {
   /** Set if the server has not streamed all of the changes. The transaction must not commit. */
   readonly incomplete?: true
   /** The tables that the transaction read, if it is SERIALIZABLE. */
-  readonly reads: readonly QualifiedName[] | undefined
+  readonly reads: readonly ReadRelation[] | undefined
 }
 
 export interface CaptureOptions {
@@ -119,8 +119,12 @@ const serverError = (bytes: Buffer, start: number, end: number): AllwriteError =
 const isUnreadable = ({ sqlState }: AllwriteError): boolean => /^(?:XX000|54000|53200)$/.test(sqlState)
 
 /** Parses the result of `allwrite.serializable_reads()`. The nonce proves that it is genuine. */
-const parseReads = (json: string): readonly QualifiedName[] =>
-  (JSON.parse(json) as readonly [string, string][]).map(([schema, name]) => ({ schema, name }))
+const parseReads = (json: string): readonly ReadRelation[] =>
+  (JSON.parse(json) as readonly [string, string, boolean][]).map(([schema, name, isMaterializedView]) => ({
+    schema,
+    name,
+    isMaterializedView,
+  }))
 
 /**
  * Parses the search path and omits the session's temporary schema, whose name belongs to a different session on another

@@ -8,7 +8,7 @@ import { assert } from '../../core/errors.ts'
 import { LockMode } from '../../core/writeset.ts'
 import type { Relation, Value } from '../../wire/pgoutput/messages.ts'
 import type { QualifiedName } from '../catalog/relations.ts'
-import type { RecordKeys } from './keys.ts'
+import type { ReadRelation, RecordKeys } from './keys.ts'
 
 export interface LockedRow {
   /** The table, with its columns as they appear in the stream. */
@@ -18,7 +18,7 @@ export interface LockedRow {
 }
 
 export interface Dependencies {
-  readonly reads: readonly QualifiedName[]
+  readonly reads: readonly ReadRelation[]
   readonly lockedRows: readonly LockedRow[]
   /** Tables that are locked entirely, or whose locked rows could not be identified. */
   readonly lockedTables: readonly QualifiedName[]

@@ -92,6 +92,11 @@ const storedNameKey = (name: string): TablePlan => {
   return key
 }
 
+/** A relation that a SERIALIZABLE transaction has read. */
+export interface ReadRelation extends QualifiedName {
+  readonly isMaterializedView?: boolean
+}
+
 /** Collects the keys of one record. Pass each change in order, then call `pack`. */
 export interface RecordKeys {
   row(relation: StreamRelation, change: RowChange): void
@@ -120,7 +125,7 @@ export interface RecordKeys {
    * Adds a table that a SERIALIZABLE transaction read. The transaction has not seen any write to it since its snapshot.
    * The key is check-only, because a later writer also comes later in the commit order.
    */
-  readTable(relation: QualifiedName): void
+  readTable(relation: ReadRelation): void
   /**
    * Adds a row that is locked but not written, in any mode from FOR KEY SHARE to FOR UPDATE. `values` are in the
    * relation's column order.
@@ -324,8 +329,10 @@ class CollectedKeys implements RecordKeys {
     this.#wholeTable(relation, LockMode.update | (heldAgain ? 0 : KeyFlag.early))
   }
 
-  readTable(relation: QualifiedName): void {
-    this.#wholeTable(relation, readTag)
+  readTable(relation: ReadRelation): void {
+    // The cached catalog has no materialized views. A refresh holds the key of the view's name.
+    if (relation.isMaterializedView) this.#sink.table(this.#own.plans.unknownTable(relation), readTag)
+    else this.#wholeTable(relation, readTag)
     this.#sink.table(this.#own.everyTable, LockMode.keyShare)
   }
 

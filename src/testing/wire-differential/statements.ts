@@ -38,6 +38,7 @@ export const statements: Readonly<Record<string, (context: Context) => readonly 
     'select count(*), sum(v) from @.t',
     'select * from @.tv order by id',
     'select count(*) from @.log',
+    pick('select n from @.summary', 'select count(*) > 0 from information_schema.sql_parts'),
     ['select g from generate_series(1, $1) g', pick(0, 2, 5)],
     [`select $1::text, length('${text}') as "${text}"`, text],
     pick('', '/* ping */', 'select 1', "select 'a; commit'", 'select $$; rollback$$ as "commit"'),

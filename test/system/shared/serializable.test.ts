@@ -26,6 +26,8 @@ before(async () => {
     create table parent_high partition of parent for values from (100) to (200);
     create table other (id int primary key, n int not null);
     create table known (id int primary key, n int not null);
+    create materialized view summary as select sum(n) as total from other;
+    create unique index on summary (total);
     insert into doctors select i, i / 2, true from generate_series(0, 199) i;
     insert into other values (1, 0), (2, 0)`)
   await client.end()
@@ -169,6 +171,27 @@ test('transactions that use other tables or only read do not conflict', { skip: 
     ],
   )
   assert.deepEqual(results, [true, true])
+})
+
+test('a writer commits after it has read a materialized view or a table of the information schema', async () => {
+  const client = await cluster.connect(1)
+  for (const relation of ['summary', 'information_schema.sql_parts']) {
+    await client.query(`begin isolation level serializable; table ${relation}; update other set n = n + 1 where id = 2`)
+    assert(await commits(client), relation)
+  }
+  await client.end()
+})
+
+test('with write skew through a materialized view, only one transaction commits', { skip: needsCluster }, async () => {
+  const results = await race(
+    'serializable',
+    [1, 2],
+    [
+      (client) => client.query('refresh materialized view concurrently summary'),
+      (client) => client.query('update other set n = (select count(*) from summary) where id = 2'),
+    ],
+  )
+  assert.deepEqual(results, [true, false])
 })
 
 test('with default_transaction_isolation, autocommit statements are serializable and retried transparently', async () => {

@@ -5,21 +5,21 @@
  * capture() runs once per write transaction, so it has no SET clause. Names and operators are qualified instead.
  */
 
--- Returns the tables that a SERIALIZABLE transaction has read, based on its SIREAD locks, as a JSON array of [schema,
--- name]. PostgreSQL drops the lock on a row that the transaction has written, which is fine because that row has its
--- own key; page and relation locks remain. Locks of the backend's earlier transactions may still exist, and are
--- excluded by virtual transaction ID. Allwrite's own tables are skipped: they are local, and no other transaction
--- depends on them. So are sequences, which are not transactional.
+-- Returns the tables and materialized views that a SERIALIZABLE transaction has read, based on its SIREAD locks, as a
+-- JSON array of [schema, name, is a view]. PostgreSQL drops the lock on a row that the transaction has written, which
+-- is fine because that row has its own key; page and relation locks remain. Locks of the backend's earlier transactions
+-- may still exist, and are excluded by virtual transaction ID. System tables and Allwrite's own are skipped: they are
+-- local, and no other transaction depends on them. So are sequences, which are not transactional.
 CREATE OR REPLACE FUNCTION allwrite.serializable_reads() RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT coalesce(jsonb_agg(DISTINCT jsonb_build_array(n.nspname, c.relname)), '[]')::text
+  SELECT coalesce(jsonb_agg(DISTINCT jsonb_build_array(n.nspname, c.relname, c.relkind = 'm')), '[]')::text
     FROM pg_lock_status() l
     JOIN pg_lock_status() own ON own.pid = l.pid AND own.locktype = 'virtualxid' AND own.virtualxid = l.virtualtransaction
     LEFT JOIN pg_index x ON x.indexrelid = l.relation
     JOIN pg_class c ON c.oid = coalesce(x.indrelid, l.relation)
     JOIN pg_namespace n ON n.oid = c.relnamespace
-   WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.mode = 'SIReadLock' AND n.nspname <> 'allwrite'
-     AND c.relkind <> 'S'
+   WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.mode = 'SIReadLock'
+     AND n.nspname NOT IN ('allwrite', 'pg_catalog', 'information_schema') AND c.relkind IN ('r', 'p', 'm')
 $$;
 
 -- Returns the session state on which functions in generated columns, partition keys and indexes may depend. The SQL
@@ -203,8 +203,9 @@ BEGIN
   PERFORM allwrite.finish_sequences();
   IF EXISTS (SELECT FROM allwrite.ddl d WHERE d.xid = own_xid) THEN PERFORM allwrite.write_statements(); END IF;
   -- Only deletes and truncations can be waiting to be streamed. With DDL, the row of statements has followed them.
-  PERFORM allwrite.resume_streaming(NOT ddl AND (closed IS NOT NULL OR NOT current_setting('track_counts')::boolean
-    OR EXISTS (SELECT FROM unnest(modified) AS m (relation) WHERE pg_stat_get_xact_tuples_deleted(m.relation) > 0 AND m.relation <> 'allwrite.deferred_capture'::regclass)));
+  -- The counters cannot rule out a delete, because track_counts may have been off for a while.
+  PERFORM allwrite.resume_streaming(NOT ddl AND (closed IS NOT NULL
+    OR 'allwrite.deferred_capture'::regclass::oid <> ANY (modified)));
   RETURN NULL;
 END $$;
 
