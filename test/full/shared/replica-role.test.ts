@@ -12,6 +12,8 @@ import { outcomeOf } from '#testing/errors.ts'
 import { openSharedCluster } from '#testing/shared-cluster.ts'
 import type { SharedCluster } from '#testing/shared-cluster.ts'
 import { until } from '#testing/wait.ts'
+import { WireSession } from '#testing/wire-differential/client.ts'
+import { execution, sync } from '#testing/wire-differential/script.ts'
 
 let cluster: SharedCluster
 let client: Client
@@ -124,6 +126,33 @@ test('the agent’s handling of a setting does not take the transaction’s snap
     await reader.query('commit')
   }
   await Promise.all([reader.end(), writer.end()])
+})
+
+test('after DDL under the replica role, a chained transaction takes its own snapshot', async () => {
+  const reader = await cluster.connect(1)
+  await reader.query('set session_replication_role = replica')
+  await reader.query('begin isolation level repeatable read; create table chained (); commit and chain')
+  await reader.query('lock table parent in access share mode')
+  await client.query('insert into parent values (2)')
+  assert.equal((await reader.query('table parent')).rowCount, 2)
+  await reader.end()
+})
+
+test('DDL can follow the first SET of the replica role in the same batch', async () => {
+  const session = await WireSession.open(new URL(cluster.urlOf(1)), 60_000)
+  const statements = [
+    'set session_replication_role = replica',
+    'create table batched ()',
+    'insert into child (parent) values (7)',
+  ]
+  const responses = await session.send([...statements.flatMap((sql) => execution(sql)), sync])
+  await session.end()
+  assert.deepEqual(
+    responses.flat().filter((event) => /^[CE] /.test(event)),
+    ['C SET', 'C CREATE TABLE', 'C INSERT 0 1'],
+  )
+  assert.equal(await found(), '7 0')
+  if (!isControl) await assertAllEqual(cluster)
 })
 
 test('the replica role requires the privilege to set the parameter', async () => {

@@ -11,24 +11,21 @@ const needsTriggers = ({ kind, changes, statement }: Plan): boolean =>
   kind !== 'copy' && (changes?.schema === true || statement?.tag === 'TRUNCATE TABLE' || statement?.tag === 'NOTIFY')
 
 export function replicaRoleHooks(session: SessionHandle): SessionHooks {
-  /** Whether the open transaction may have been switched to `local`. */
-  let isSwitched = false
+  /** The last transaction that may have been switched to `local`. */
+  let switched: SessionHandle['work'] | undefined
   return {
     // Selects the replication role for these statements. The call is sent before them, in the same tick.
     withStatements(plans) {
       if (!session.settings.mayBeReplica || plans.length === 0) return undefined
       if (session.state !== 'implicit' && session.state !== 'explicit') return undefined
       const firesTriggers = plans.some(needsTriggers)
-      isSwitched ||= firesTriggers
+      if (firesTriggers) switched = session.work
       // A call takes the transaction's snapshot, so it must not precede an initial SET TRANSACTION or LOCK TABLE.
-      return isSwitched ? session.call('as_replica', [firesTriggers ? 'f' : 't']) : undefined
+      return switched === session.work ? session.call('as_replica', [firesTriggers ? 'f' : 't']) : undefined
     },
     // Switch from `replica` to `local`, because the capture depends on triggers.
     beforeCommit: () =>
       session.settings.mayBeReplica ? session.call('as_replica', ['f']).then(() => undefined) : undefined,
-    onRequestEnd() {
-      if (session.state === 'idle') isSwitched = false
-    },
   }
 }
 

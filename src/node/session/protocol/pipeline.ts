@@ -343,6 +343,7 @@ class BatchRequest extends Execution {
     if (
       segment.runs.length > 0 &&
       (core.settings.mayBeReplica ||
+        segment.runs.at(-1)?.changes?.replicaRole === true ||
         isJournaled(plan) ||
         segment.excludes(plan) ||
         core.ddlReservation.isNeededFor([plan]))
