@@ -545,7 +545,7 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
     const { mayHaveUndecodedWrites, mayHaveExcluded, savepoints } = this.work
     // After ROLLBACK TO, a needless safeguard could take the transaction's snapshot, for example before a LOCK TABLE.
     const isNeedless = savepoints.length > 0 && !mayHaveExcluded
-    if (this.request.hasDdl || (mayHaveUndecodedWrites && !isNeedless)) this.#mayBeExcluded = true
+    if ((this.request.hasDdl || mayHaveUndecodedWrites) && !isNeedless) this.#mayBeExcluded = true
   }
 
   /** Call it before excluding the backend's writes from decoding. However the request ends, `restoreSafeguards` then follows. */
@@ -697,8 +697,10 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
    */
   async cancel(): Promise<void> {
     if (this.request.onCancel) this.request.onCancel()
-    else if (this.state === 'submitted') this.procedure?.afterCommit(() => void this.cancel())
-    else if (this.channel.isCancellable) await this.bruteForce.passCancel()
+    else if (this.state === 'submitted') {
+      this.request.isCancelledLate = true
+      this.procedure?.afterCommit(() => void this.cancel())
+    } else if (this.channel.isCancellable) await this.bruteForce.passCancel()
   }
 }
 

@@ -29,6 +29,8 @@ export class Request {
   failure: AllwriteError | undefined
   /** The error of a cancel that hit one of the agent's statements (backend/channel.ts). */
   hiddenCancel: Buffer | undefined
+  /** True if a cancel arrived while its transaction was submitted. The request is then not retried. */
+  isCancelledLate = false
   /** Interrupts the current wait in the agent. */
   onCancel: (() => void) | undefined
   /** Names that wait, for monitoring. */

@@ -437,6 +437,19 @@ describe('a transaction that loses a conflict', () => {
     ])
     assert.equal(await value(1), 'mine')
   })
+  test('if a submitted transaction is cancelled and then loses a conflict, it is not retried', async () => {
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
+    nodeApi.plans.push(() => {
+      void through.session.cancel()
+      return Promise.resolve({ kind: 'aborted', conflict })
+    })
+    assert.deepEqual(await through.client.query("update t set v = 'retried' where id = 1"), [
+      'E C57014; Mcanceling statement due to user request; VERROR',
+      'Z "I"',
+    ])
+    assert.notEqual(await value(1), 'retried')
+  })
   test('a read-only guard that a function turned off is restored before the next statement', async () => {
     const nodeApi = new FakeNodeApi()
     await using through = await open(nodeApi)

@@ -3,6 +3,8 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { Client } from 'pg'
 import { until } from '#testing/wait.ts'
+import { WireSession } from '#testing/wire-differential/client.ts'
+import { execution, query, sync } from '#testing/wire-differential/script.ts'
 import { useSharedCluster } from '../../system/rules-cluster.ts'
 
 const bench = useSharedCluster()
@@ -125,6 +127,19 @@ test('errors in a savepoint take no snapshot, so a transaction that retries its 
       assert.equal(await valueOf(reader, 'select count(*) from grants where name = $1', [String(isPrepared)]), '1')
       await send('commit')
     })
+})
+
+test('an error in a savepoint takes no snapshot if an earlier transaction of its batch has run DDL', async () => {
+  await createGrants()
+  const reader = await WireSession.open(new URL(bench.cluster().urlOf(1)), 60_000)
+  const batch =
+    'begin isolation level repeatable read; create table earlier (); commit and chain; savepoint s; lock table missing'
+  await reader.send([...batch.split('; ').flatMap((sql) => execution(sql)), sync])
+  await reader.send([query('rollback to s'), query('show work_mem')])
+  await (await bench.on(1)).query("insert into grants values ('later')")
+  const responses = await reader.send([query('select name from grants')])
+  await reader.end()
+  assert(responses.flat().includes('D later'), responses.join())
 })
 
 test('writes are replicated after a command that creates a table has failed in a savepoint', async () => {

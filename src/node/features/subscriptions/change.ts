@@ -32,7 +32,7 @@ async function change(session: SessionHandle, request: Request, commits: boolean
   for (let tries = 1; ; tries++) {
     if (session.state === 'idle') await session.openImplicit()
     else session.recordEarlyPosition()
-    session.work.mayHaveUndecodedWrites = true
+    session.work.mayHaveUndecodedWrites = session.work.mayHaveExcluded = true
     session.request.hasDdl = true
     const { error, value } = await session.call('change_subscription', [journalSecret, JSON.stringify(request)])
     if (error) return errorOf(error)

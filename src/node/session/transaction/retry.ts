@@ -196,6 +196,7 @@ async function mayRunAgain(
 ): Promise<boolean | AllwriteError> {
   if (result.kind === 'remediable') return result.remedy()
   if (result.kind === 'conflict' && !result.retryable) return false
+  if (core.request.isCancelledLate) return cancelledError()
   const { nodeApi, random = Math.random } = core.options
   const cancel = new AbortController()
   core.request.onCancel = () => cancel.abort()
