@@ -17,6 +17,7 @@ const relation = (name: string, indexed: boolean) =>
 const catalog = {
   relations: [relation('log', false), relation('sale', true)],
   find: () => undefined,
+  findByOid: () => undefined,
 } satisfies RelationCatalog
 const manyScans = createRepeatedScanDetector(catalog, firstDatabase)
 

@@ -119,12 +119,7 @@ const serverError = (bytes: Buffer, start: number, end: number): AllwriteError =
 const isUnreadable = ({ sqlState }: AllwriteError): boolean => /^(?:XX000|54000|53200)$/.test(sqlState)
 
 /** Parses the result of `allwrite.serializable_reads()`. The nonce proves that it is genuine. */
-const parseReads = (json: string): readonly ReadRelation[] =>
-  (JSON.parse(json) as readonly [string, string, boolean][]).map(([schema, name, isMaterializedView]) => ({
-    schema,
-    name,
-    isMaterializedView,
-  }))
+const parseReads = (json: string): readonly ReadRelation[] => JSON.parse(json) as readonly ReadRelation[]
 
 /**
  * Parses the search path and omits the session's temporary schema, whose name belongs to a different session on another

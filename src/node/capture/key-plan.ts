@@ -70,6 +70,8 @@ export interface Plans {
   /** Returns a relation's layout, or undefined if the catalog lacks the relation or a column that its keys need. */
   layout(relation: StreamRelation): Layout | undefined
   table(relation: QualifiedName): TablePlan | undefined
+  /** Finds a table by its OID on this node. */
+  tableOfOid(oid: number): TablePlan | undefined
   matching(pattern: TablePattern): readonly TablePlan[]
   /** Returns the plan for a table that is not in the catalog because the same transaction created it. */
   unknownTable(relation: QualifiedName): TablePlan
@@ -131,6 +133,10 @@ export const createPlans = (catalog: RelationCatalog, database: DatabaseId): Pla
     layout,
     table(name) {
       const relation = catalog.find(name.schema, name.name)
+      return relation === undefined ? undefined : tablePlan(relation.root)
+    },
+    tableOfOid(oid) {
+      const relation = catalog.findByOid(oid)
       return relation === undefined ? undefined : tablePlan(relation.root)
     },
     matching: (wanted) =>

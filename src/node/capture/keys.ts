@@ -94,7 +94,13 @@ const storedNameKey = (name: string): TablePlan => {
 
 /** A relation that a SERIALIZABLE transaction has read. */
 export interface ReadRelation extends QualifiedName {
-  readonly isMaterializedView?: boolean
+  /** Identifies a table that the transaction has renamed, detached or dropped. Others know it by its earlier name. */
+  readonly oid: number
+  /**
+   * A `view` is a materialized one. An `unnamed` relation has no reliable name: it is dropped or newer than the snapshot, or it is a
+   * view whose lock a ROLLBACK TO has released.
+   */
+  readonly kind: 'table' | 'view' | 'unnamed'
 }
 
 /** Collects the keys of one record. Pass each change in order, then call `pack`. */
@@ -330,10 +336,14 @@ class CollectedKeys implements RecordKeys {
   }
 
   readTable(relation: ReadRelation): void {
+    const { plans, everyTable } = this.#own
+    const committed = plans.tableOfOid(relation.oid)
+    if (committed !== undefined) this.#sink.table(committed, readTag)
+    if (relation.kind === 'table') this.#wholeTable(relation, readTag)
     // The cached catalog has no materialized views. A refresh holds the key of the view's name.
-    if (relation.isMaterializedView) this.#sink.table(this.#own.plans.unknownTable(relation), readTag)
-    else this.#wholeTable(relation, readTag)
-    this.#sink.table(this.#own.everyTable, LockMode.keyShare)
+    else if (relation.kind === 'view') this.#sink.table(plans.unknownTable(relation), readTag)
+    else if (committed === undefined) this.#sink.table(everyTable, readTag)
+    this.#sink.table(everyTable, LockMode.keyShare)
   }
 
   everyTable(): void {

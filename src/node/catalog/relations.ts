@@ -98,6 +98,7 @@ export const isPartition = ({ schema, name, root }: Relation): boolean => root.s
 export interface RelationCatalog {
   readonly relations: readonly Relation[]
   find(schema: string, name: string): Relation | undefined
+  findByOid(oid: number): Relation | undefined
 }
 
 /**
@@ -221,11 +222,12 @@ interface Known {
  */
 export const buildCatalog = (raw: RawCatalog): RelationCatalog => catalogOf(knownOf(raw))
 
-const catalogOf = ({ byName }: Known): RelationCatalog => ({
+const catalogOf = ({ byName, tables }: Known): RelationCatalog => ({
   get relations() {
     return [...byName.values()]
   },
   find: (schema, name) => byName.get(nameKey(schema, name)),
+  findByOid: (oid) => tables.get(oid)?.relation,
 })
 
 const knownOf = (raw: RawCatalog): Known => {

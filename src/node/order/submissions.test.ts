@@ -216,7 +216,7 @@ test('a transaction that holds locks but changed nothing is certified like a wri
     equal((await submitted).kind, 'committed')
   }
   const { captured, ready, submitted } = setUp('')
-  captured.resolve({ xid: 77n, changes: undefined, reads: [{ schema: 'public', name: 't' }] })
+  captured.resolve({ xid: 77n, changes: undefined, reads: [{ schema: 'public', name: 't', oid: 1, kind: 'table' }] })
   equal((await submitted).kind, 'committed')
   deepEqual(ready, [])
 })

@@ -194,6 +194,31 @@ test('with write skew through a materialized view, only one transaction commits'
   assert.deepEqual(results, [true, false])
 })
 
+test(
+  'a read counts even if the transaction then renames, detaches or drops the table',
+  { skip: needsCluster },
+  async () => {
+    const [reader, writer] = [await cluster.connect(1), await cluster.connect(2)]
+    await writer.query("set allwrite.consistency = 'cluster'")
+    const commands = ['drop table %', 'alter table % rename to %_old', 'alter table %_all detach partition %']
+    for (const [i, command] of commands.entries()) {
+      const named = (sql: string): string => sql.replaceAll('%', `month_${i}`)
+      await reader.query(
+        named('create table %_all (n int) partition by list (n); create table % partition of %_all default'),
+      )
+      await reader.query(named('begin isolation level serializable; select count(*) from %'))
+      await writer.query(named('begin isolation level serializable; table known; insert into % values (1); commit'))
+      await waitForRowOnAllNodes(cluster, named('table %'))
+      const archive = reader.query(named(`insert into known values (${100 + i}, 0); ${command}; commit`))
+      assert.equal((await errorOf(archive)).code, '40001', command)
+      await reader.query('rollback')
+      await reader.query(named(`begin isolation level serializable; table %; ${command}`))
+      assert(await commits(reader), command)
+    }
+    await Promise.all([reader.end(), writer.end()])
+  },
+)
+
 test('with default_transaction_isolation, autocommit statements are serializable and retried transparently', async () => {
   const clients = await Promise.all([1, 2, 3, 4].map((number) => cluster.connect(number)))
   for (const client of clients) await client.query(`set default_transaction_isolation = 'serializable'`)

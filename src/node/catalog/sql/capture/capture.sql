@@ -6,20 +6,25 @@
  */
 
 -- Returns the tables and materialized views that a SERIALIZABLE transaction has read, based on its SIREAD locks, as a
--- JSON array of [schema, name, is a view]. PostgreSQL drops the lock on a row that the transaction has written, which
--- is fine because that row has its own key; page and relation locks remain. Locks of the backend's earlier transactions
--- may still exist, and are excluded by virtual transaction ID. System tables and Allwrite's own are skipped: they are
--- local, and no other transaction depends on them. So are sequences, which are not transactional.
+-- JSON array of ReadRelation (capture/keys.ts). PostgreSQL drops the lock on a row that the transaction has written,
+-- which is fine because that row has its own key; page and relation locks remain. Locks of the backend's earlier
+-- transactions may still exist, and are excluded by virtual transaction ID. System tables and Allwrite's own are
+-- skipped: they are local, and no other transaction depends on them. So are sequences, which are not transactional.
 CREATE OR REPLACE FUNCTION allwrite.serializable_reads() RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT coalesce(jsonb_agg(DISTINCT jsonb_build_array(n.nspname, c.relname, c.relkind = 'm')), '[]')::text
-    FROM pg_lock_status() l
-    JOIN pg_lock_status() own ON own.pid = l.pid AND own.locktype = 'virtualxid' AND own.virtualxid = l.virtualtransaction
+  WITH own AS (SELECT * FROM pg_lock_status() l WHERE l.pid = allwrite.raw_pg_backend_pid()),
+  held AS (SELECT o.relation FROM own o WHERE o.locktype = 'relation' AND o.mode <> 'SIReadLock')
+  SELECT coalesce(jsonb_agg(DISTINCT jsonb_build_object(
+           'oid', coalesce(x.indrelid, l.relation)::bigint, 'schema', n.nspname, 'name', c.relname,
+           'kind', CASE WHEN c.relkind <> 'm' THEN 'table' WHEN c.oid IN (TABLE held) THEN 'view' ELSE 'unnamed' END
+         )), '[]')::text
+    FROM own l
+    JOIN own v ON v.locktype = 'virtualxid' AND v.virtualxid = l.virtualtransaction
     LEFT JOIN pg_index x ON x.indexrelid = l.relation
-    JOIN pg_class c ON c.oid = coalesce(x.indrelid, l.relation)
-    JOIN pg_namespace n ON n.oid = c.relnamespace
-   WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.mode = 'SIReadLock'
-     AND n.nspname NOT IN ('allwrite', 'pg_catalog', 'information_schema') AND c.relkind IN ('r', 'p', 'm')
+    LEFT JOIN pg_class c ON c.oid = coalesce(x.indrelid, l.relation)
+    LEFT JOIN pg_namespace n ON n.oid = c.relnamespace
+   WHERE l.mode = 'SIReadLock'
+     AND (n.nspname IN ('allwrite', 'pg_catalog', 'information_schema') OR c.relkind NOT IN ('r', 'p', 'm')) IS NOT TRUE
 $$;
 
 -- Returns the session state on which functions in generated columns, partition keys and indexes may depend. The SQL
