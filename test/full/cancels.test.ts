@@ -40,6 +40,7 @@ const kinds: Record<string, (id: number) => readonly (string | pg.QueryConfig)[]
   'row locks': (id) => block(id, 'select from hot for update', 'update hot set n = n + 1'),
   notifications: (id) => block(id, `select pg_notify('news', 'x')`),
   'serializable transactions': (id) => ['begin isolation level serializable', 'table hot', log(id), 'commit'],
+  'deferred triggers that write': (id) => block(id, 'insert into job values (1)'),
   'procedures that commit': (id) => [`call commits(${id})`],
   'prepared procedures that commit': (id) => [{ text: 'call commits($1)', values: [id] }],
 }
@@ -62,6 +63,9 @@ const makeTables = (): Promise<void> =>
     'create table log (id int primary key, n serial)',
     'create table hot as select 0 as n',
     'create sequence numbers',
+    'create table job (n int)',
+    `create function run_job() returns trigger language plpgsql as 'begin update hot set n = n + 1; return null; end'`,
+    'create constraint trigger run after insert on job initially deferred for each row execute function run_job()',
     `create function same(int) returns int language plpgsql as 'begin return $1; end'`,
     `create procedure commits(id int) language plpgsql as 'begin update hot set n = n + 1; commit; insert into log values (id); end'`,
   ))

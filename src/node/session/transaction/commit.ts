@@ -13,7 +13,7 @@
  *
  * @module
  */
-import { AllwriteError, assert } from '../../../core/errors.ts'
+import { AllwriteError, assert, cancelledError } from '../../../core/errors.ts'
 import type { Position } from '../../../core/ids.ts'
 import { fieldsOfError } from '../../../wire/pgwire/errors.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
@@ -360,12 +360,16 @@ export class Commit implements Committer {
     // The cursors' queries and the triggers may allocate more values.
     if (core.work.allocates) reportSequenceValues(core, '')
     this.#paused = new PausedCommit(core)
+    const { passedCount } = core.bruteForce
     const result = await this.#paused.start(commitText, nonce, typeof this.#count === 'string' ? '' : core.pooled)
     if (result.kind === 'ended') return result.answer
     this.#late = result.late
     this.#count ??= result.count
     await core.waitForCancels()
-    return result.value
+    if (core.bruteForce.passedCount === passedCount) return result.value
+    // The paused backend may not have handled the cancel yet. It would then roll back a transaction that the journal has committed.
+    const error = cancelledError()
+    return { ...(await this.#paused.resume(false)), error: fieldsOfError(error), errorFrame: errorFrame(error) }
   }
 
   /**
