@@ -155,6 +155,27 @@ test('DDL can follow the first SET of the replica role in the same batch', async
   if (!isControl) await assertAllEqual(cluster)
 })
 
+test('TRUNCATE fires none of the user’s triggers under the replica role, or is rejected', async () => {
+  await client.query(`create trigger audit_before before truncate on child execute function fire();
+    create trigger audit_after after truncate on parent execute function fire();
+    set session_replication_role = replica`)
+  await client.query('begin; insert into child (parent) values (7); truncate parent restart identity cascade')
+  assert.equal((await client.query('insert into child (parent) values (8) returning id')).rows[0]?.id, 1)
+  await client.query('commit')
+  assert.equal(await found(), '8 0')
+  await client.query('alter trigger audit_before on child rename to a_before')
+  assert.equal(await outcomeOf(client.query('truncate child')), isControl ? 'ok' : '0A000')
+  await client.query('drop trigger a_before on child; drop trigger audit_after on parent')
+  if (!isControl) await assertAllEqual(cluster)
+})
+
+test('a transaction can leave the replica role for `local` after DDL', async () => {
+  await client.query('set session_replication_role = replica')
+  await client.query('begin; create table passing (); set local session_replication_role = local')
+  assert.equal(await outcomeOf(client.query('insert into child (parent) values (7)')), '23503')
+  await client.query('rollback')
+})
+
 test('the replica role requires the privilege to set the parameter', async () => {
   await client.query(
     `create role seeder login password 'word'; grant insert, select on child, fired to seeder; grant usage on child_id_seq to seeder`,

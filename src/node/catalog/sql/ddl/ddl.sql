@@ -74,6 +74,7 @@ BEGIN
     PERFORM allwrite.await_decoding();
   END IF;
   PERFORM allwrite.lock_elsewhere(tg_relid);
+  IF current_setting('allwrite.as_replica', true) = 'on' THEN PERFORM allwrite.truncate_as_replica(tg_relid); END IF;
   RETURN NULL;
 END $$;
 
