@@ -63,6 +63,12 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
     applies: ({ history }) => /^(begin|start transaction|set transaction) read only/m.test(history),
   },
   {
+    name: 'a read-only transaction runs ANALYZE and holds a cursor',
+    manual: ['sql-reference.md', 'Unsupported features', 'is READ ONLY and runs ANALYZE'],
+    error: /^E 0A000 # cannot commit a WITH HOLD cursor/,
+    applies: ({ history }) => /^analyze /m.test(history) && /read.only/.test(history),
+  },
+  {
     name: 'DDL runs with a snapshot that is older than related DDL',
     manual: [
       'sql-reference.md',
