@@ -142,6 +142,21 @@ test('an error in a savepoint takes no snapshot if an earlier transaction of its
   assert(responses.flat().includes('D later'), responses.join())
 })
 
+test('LOCK TABLE takes no snapshot after its session has lost a conflict', async () => {
+  await createGrants()
+  await bench.setUp('create table guarded (id int primary key)')
+  await bench.withClient(1, async (reader) => {
+    await reader.query('begin; insert into guarded values (1)')
+    await (await bench.on(2)).query('insert into guarded values (1)')
+    await assert.rejects(reader.query('commit'), { code: '40001' })
+    await reader.query('begin isolation level repeatable read')
+    await reader.query('lock table guarded in share mode')
+    await (await bench.on(1)).query("insert into grants values ('later')")
+    assert.equal(await valueOf(reader, 'select count(*) from grants'), '1')
+    await reader.query('commit')
+  })
+})
+
 test('writes are replicated after a command that creates a table has failed in a savepoint', async () => {
   await createGrants()
   const rows = 'select 1 / (n - 1) as n from generate_series(1, 1) n'

@@ -41,6 +41,7 @@ export class DdlReservation {
       const { relations, drops, onlyLocks } = statement.schemaTables
       if (onlyLocks && this.#reservingLocks === 0) continue
       if (onlyLocks) this.#reservingLocks -= 1
+      if (onlyLocks && (await this.#wouldTakeSnapshot())) continue
       const { tables, hasSnapshot } = await this.#locked(relations, drops)
       // Under a fixed snapshot, the commits of the open writers would fail this transaction.
       const acquiring = session.reservation.acquire(tables, { drain: !onlyLocks && !hasSnapshot, ddl: true })
@@ -55,6 +56,12 @@ export class DdlReservation {
   /** Records that the session lost a conflict. */
   recordConflict(): void {
     this.#reservingLocks = reservingLocks
+  }
+
+  /** LOCK TABLE takes no snapshot, so that a transaction can lock first. A query for its tables must not take one either. */
+  async #wouldTakeSnapshot(): Promise<boolean> {
+    const session = this.#session
+    return !session.work.hasQueried && (await session.show('transaction_isolation')).value !== 'read committed'
   }
 
   /**
