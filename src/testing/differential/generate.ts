@@ -248,7 +248,10 @@ export const generateHistory = (seed: number, options: GenerateOptions): History
   const unusual = draft
     .choose(
       'settings',
-      Object.keys(settings).map((name) => [name, {}] as const),
+      // Each node compresses values itself, and CDC omits an unchanged value only if it is stored out of line.
+      Object.keys(settings)
+        .filter((name) => consumer === undefined || name !== 'default_toast_compression')
+        .map((name) => [name, {}] as const),
       draft.random('setting count').pick([0, 0, 2, 5]),
     )
     .map(([name]) => `SET ${name} = ${draft.random(name).pick(settings[name] ?? [])}`)
