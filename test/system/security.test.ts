@@ -208,7 +208,7 @@ const attacks: readonly string[] = [
   'drop event trigger allwrite_login',
   'alter event trigger "!allwrite_ddl_end" disable',
   'do $$ begin alter event trigger "!allwrite_ddl_end" disable; end $$',
-  'create event trigger mine on ddl_command_end execute function allwrite.ddl_end()',
+  'create event trigger mine on ddl_command_end execute function allwrite.at_ddl_end()',
   'drop schema allwrite cascade',
   'create table allwrite.mine (id int)',
   'create function allwrite.mine() returns int language sql as $$ select 1 $$',

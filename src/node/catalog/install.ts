@@ -90,7 +90,7 @@ const installedFingerprint = async (client: SqlClient): Promise<unknown> => {
 const attemptsMax = 5
 const isDeadlock = (thrown: unknown): boolean => thrown instanceof Error && 'code' in thrown && thrown.code === '40P01'
 
-/** Disables Allwrite's own event triggers, and avoids "$user", which would resolve to schema allwrite. */
+/** Keeps the installation from being captured, and avoids "$user", which would resolve to schema allwrite. */
 const quiet =
   'SET LOCAL session_replication_role = replica; SET LOCAL search_path = pg_catalog; SET LOCAL client_min_messages = warning'
 

@@ -117,7 +117,7 @@ test('an error’s position is shifted by the offset of its statement', () => {
 
 test('an error’s context keeps the client’s functions and omits the agent’s', () => {
   const error = { severity: 'ERROR', sqlState: '55P03', message: 'm', line: '1' } as const
-  const own = `SQL statement "SELECT allwrite.lock_elsewhere()"\nPL/pgSQL function allwrite.ask_agent(text) line 9 at IF\nPL/pgSQL function ddl_end() line 9 at PERFORM`
+  const own = `SQL statement "SELECT allwrite.lock_elsewhere()"\nPL/pgSQL function allwrite.ask_agent(text) line 9 at IF\nPL/pgSQL function at_ddl_end() line 9 at PERFORM`
   const theirs = 'SQL statement "drop table größe"\nPL/pgSQL function migrate() line 3 at EXECUTE'
   assert.deepEqual(withoutOwnContext(errorResponse({ ...error, where: own })), errorResponse(error))
   const both = errorResponse({ ...error, where: `${own}\n${theirs}` })

@@ -234,7 +234,7 @@ const examples: Readonly<Record<string, readonly string[]>> = {
     'alter subscription s rename to allwrite',
     "comment on subscription s is 'x'",
     'create event trigger e on login execute function f()',
-    'create event trigger e on ddl_command_end execute function allwrite.ddl_end()',
+    'create event trigger e on ddl_command_end execute function allwrite.at_ddl_end()',
     'create event trigger "!e" on ddl_command_end execute function f()',
     'create event trigger "~allwrite_e" on ddl_command_end execute function f()',
     'alter event trigger e rename to é',

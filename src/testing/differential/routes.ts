@@ -90,6 +90,17 @@ export const routes: Readonly<Record<string, Route>> = {
     },
     wasTaken: ({ bySql }) => bySql,
   },
+  'replica-role': {
+    // A backtrack checks the foreign keys that this role has skipped.
+    fits: ({ has }) => !has('backtrack'),
+    make: ({ random, port, write, schemaChange }) => {
+      const form = random.pick<Form>(['transaction', 'string'])
+      const set = { sql: 'SET LOCAL session_replication_role = replica', generator: 'replica-role' }
+      const statements = [...times(random.int(2), () => write(form)), set, ...schemaChange(form), ...write(form)]
+      return [{ port, form, statements }]
+    },
+    wasTaken: ({ bySql }) => bySql,
+  },
   'old-snapshot': {
     weight: 2,
     make: ({ random, nodes, write, schemaChange }) => {

@@ -25,7 +25,7 @@ before(async () => {
     create table fired (what text);
     create function fire() returns trigger language plpgsql as $$ begin insert into fired values (tg_op); return new; end $$;
     create trigger fires after insert or update on child for each row execute function fire();
-    create function changes() returns int language plpgsql as $$ begin create table unseen (); return 1; end $$;
+    create function changes() returns int language plpgsql as $$ begin create table made (n int); return 1; end $$;
     create function tells() returns int language plpgsql as $$ begin perform pg_notify('seeds', 'one'); return 1; end $$`)
 })
 beforeEach(async () => {
@@ -90,7 +90,7 @@ test('the replica role also works through the cluster endpoint and as a start-up
 })
 
 test(
-  'setval() and notifications still work, and a schema change in a function is rejected',
+  'setval(), notifications and a schema change in a function still reach all nodes',
   { skip: needsCluster },
   async () => {
     const heard: string[] = []
@@ -106,8 +106,7 @@ test(
     await client.query("notify seeds, 'two'")
     await until('all have heard', () => heard.length >= 4)
     assert.deepEqual(heard.toSorted(), ['one number', 'one number', 'two number', 'two number'])
-    assert.equal(await outcomeOf(client.query('insert into child (parent) select changes()')), '0A000')
-    assert.equal(await outcomeOf(client.query('create table seen (); select changes()')), '0A000')
+    await client.query('insert into child (parent) select changes(); insert into made values (1)')
     await Promise.all(listeners.map((listener) => listener.end()))
     await assertAllEqual(cluster)
   },
@@ -166,6 +165,44 @@ test('TRUNCATE fires none of the user’s triggers under the replica role, or is
   await client.query('alter trigger audit_before on child rename to a_before')
   assert.equal(await outcomeOf(client.query('truncate child')), isControl ? 'ok' : '0A000')
   await client.query('drop trigger a_before on child; drop trigger audit_after on parent')
+  if (!isControl) await assertAllEqual(cluster)
+})
+
+test('DDL under the replica role fires no event trigger, and no trigger for its writes', async () => {
+  await client.query(`create function fire_event() returns event_trigger language plpgsql as
+      $$ begin insert into public.fired values (tg_event); end $$;
+    create function adds() returns int language sql as 'insert into child (parent) values (8) returning 1'`)
+  const events = ['ddl_command_start', 'ddl_command_end', 'sql_drop', 'table_rewrite']
+  for (const event of events)
+    await client.query(`create event trigger on_${event} on ${event} execute function fire_event()`)
+  await client.query('set session_replication_role = replica')
+  try {
+    await client.query(`create table copied as
+      with added as (insert into child (parent) values (7) returning parent) select * from added`)
+    await client.query('alter table copied add column one int default adds()')
+    await client.query('create unlogged table numbered (id serial primary key); insert into numbered default values')
+    await client.query('do $$ begin drop table copied; insert into child (parent) values (9); end $$')
+    await client.query('reindex table numbered')
+    await client.query('create extension tablefunc')
+  } finally {
+    for (const event of events) await client.query(`drop event trigger on_${event}`)
+  }
+  assert.equal(await found(), '7,8,9 0')
+  if (!isControl) await assertAllEqual(cluster)
+})
+
+test('deferred triggers and held cursors write under the role that is set at COMMIT', async () => {
+  await client.query(`create table booked (parent int);
+    create function book() returns trigger language plpgsql as
+      $$ begin insert into child (parent) values (new.parent); return null; end $$;
+    create constraint trigger book after insert on booked initially deferred for each row execute function book();
+    create function holds() returns int language sql as 'insert into child (parent) values (8) returning 1'`)
+  await client.query('begin; insert into booked values (7); set local session_replication_role = replica; commit')
+  await client.query('set session_replication_role = replica')
+  await client.query('begin; declare held cursor with hold for select holds(); notify seeds; commit; close held')
+  assert.equal(await found(), '7,8 0')
+  await client.query('begin; set local session_replication_role = origin; insert into booked values (1); commit')
+  assert.equal(await found(), '7,8,1 1')
   if (!isControl) await assertAllEqual(cluster)
 })
 

@@ -6,9 +6,9 @@
  */
 import { sqlFile, type Feature, type Plan, type SessionHandle, type SessionHooks } from '../../feature-api.ts'
 
-/** Whether a statement is replicated only if triggers fire. This applies to DDL, TRUNCATE and NOTIFY. */
-const needsTriggers = ({ kind, changes, statement }: Plan): boolean =>
-  kind !== 'copy' && (changes?.schema === true || statement?.tag === 'TRUNCATE TABLE' || statement?.tag === 'NOTIFY')
+/** Whether a statement is replicated only if ordinary triggers fire. */
+const needsTriggers = ({ statement }: Plan): boolean =>
+  statement?.kind === 'journaled' || statement?.tag === 'TRUNCATE TABLE' || statement?.tag === 'NOTIFY'
 
 export function replicaRoleHooks(session: SessionHandle): SessionHooks {
   /** The last transaction that may have been switched to `local`. */

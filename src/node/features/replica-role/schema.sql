@@ -2,10 +2,12 @@
  * Supports `session_replication_role = replica`, which seed scripts and dumps use to write rows without triggers, rules
  * and foreign keys.
  *
- * The setting does not affect logical decoding, which captures rows. However, DDL is captured by event triggers, and
- * TRUNCATE waits in a trigger. For those statements, and at its end, the transaction switches to `local`, which
- * PostgreSQL treats like `origin`. The session selects the value before each statement (index.ts). If the
- * session does not know that it has to, capture rejects the transaction (RULES 5).
+ * The setting does not affect logical decoding, which captures rows. Allwrite's own code relies on ordinary triggers,
+ * so the transaction switches to `local` while that code runs. PostgreSQL treats `local` like `origin`.
+ *
+ * The event triggers and a paused COMMIT switch by themselves, after the user's code has run. The session switches for
+ * the other statements (index.ts). If the session does not know that it has to, capture rejects the transaction
+ * (RULES 5).
  */
 
 -- Switches the open transaction between the session's `replica` setting and `local`. It needs no privilege check,
@@ -45,19 +47,3 @@ BEGIN
   PERFORM allwrite.await_decoding(), allwrite.lock_elsewhere(), allwrite.as_replica(true);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.truncate_as_replica(oid) FROM PUBLIC;
-
--- Rejects DDL that a function runs under `replica`, because it would not be captured. The agent's own DDL is exempt,
--- both during apply and in some of its functions.
-CREATE OR REPLACE FUNCTION allwrite.ddl_as_replica() RETURNS event_trigger
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE context text;
-BEGIN
-  GET DIAGNOSTICS context = PG_CONTEXT;
-  IF session_user <> 'allwrite' AND context !~ E'\nPL/pgSQL function "?allwrite"?\\.' THEN
-    RAISE EXCEPTION '% in a function is not supported under session_replication_role = replica in a cluster', tg_tag USING ERRCODE = '0A000',
-      HINT = 'Run the command as a separate statement, or SET session_replication_role = origin.';
-  END IF;
-END $$;
-DROP EVENT TRIGGER IF EXISTS "~allwrite_ddl_replica";
-CREATE EVENT TRIGGER "~allwrite_ddl_replica" ON ddl_command_start EXECUTE FUNCTION allwrite.ddl_as_replica();
-ALTER EVENT TRIGGER "~allwrite_ddl_replica" ENABLE REPLICA;

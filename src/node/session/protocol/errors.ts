@@ -203,7 +203,7 @@ export const withoutContext = (frame: Buffer): Buffer => changeField(frame, 'W',
  * statement.
  */
 const ownContext =
-  /^(?:SQL statement ".*\ballwrite\.|(?:PL\/pgSQL|SQL) function "?(?:allwrite"?\.|ddl_(?:start|end|drop|rewrite)"?\())/
+  /^(?:SQL statement ".*\ballwrite\.|(?:PL\/pgSQL|SQL) function "?(?:allwrite"?\.|at_ddl_(?:start|end|drop|rewrite)"?\())/
 
 /** Removes the agent's CONTEXT lines, so that the error reads as it would on plain PostgreSQL. */
 export const withoutOwnContext = (frame: Buffer): Buffer =>

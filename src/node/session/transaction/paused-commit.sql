@@ -109,6 +109,8 @@ CREATE OR REPLACE FUNCTION allwrite.defer_capture(secret text, nonce text, since
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   PERFORM allwrite.assert_agent(secret);
+  -- The user's triggers and cursors run under the session's own replication role.
+  PERFORM allwrite.as_replica(true);
   RETURN allwrite.queue_capture(nonce, since, pool);
 END $$;
 
@@ -220,6 +222,10 @@ BEGIN
     PERFORM allwrite.commit_procedure_transaction(context);
     PERFORM allwrite.forbid_writes();
   ELSE
+    -- Reverses the switch in defer_capture().
+    IF pg_catalog.current_setting('allwrite.as_replica', true) OPERATOR(pg_catalog.=) 'off' THEN
+      PERFORM allwrite.as_replica(false);
+    END IF;
     PERFORM allwrite.reject_catalog_write(allwrite.unseen_writes());
     IF NEW.had_xid OR allwrite.holds_write_locks() THEN
       PERFORM allwrite.pause_commit(NEW.nonce, NEW.since, NEW.pool, 'last');

@@ -141,7 +141,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
                                               WHERE j.kind = 'statement' AND j.text ~ '\mdrop\s+event\s+trigger\M')
          -- DROP ... CASCADE of a function and DROP OWNED also drop event triggers.
          AND NOT EXISTS (SELECT FROM journaled j WHERE j.kind LIKE 'drop %' AND (j.text ~ '\mcascade\M' OR j.kind = 'drop owned'))
-      OR (SELECT count(*) FROM pg_event_trigger e WHERE e.evtname ~ '^[!~]allwrite_ddl_' AND e.evtenabled IN ('O', 'A') AND e.evtowner = 'allwrite'::regrole) <> 6
+      OR (SELECT count(*) FROM pg_event_trigger e WHERE e.evtname ~ '^[!~]allwrite_ddl_' AND e.evtenabled = 'A' AND e.evtowner = 'allwrite'::regrole) <> 6
       OR EXISTS (SELECT FROM pg_event_trigger e WHERE e.evtname <> 'allwrite_login' AND e.evtname !~ '^[!~]allwrite_ddl_'
                   AND (e.evtenabled IN ('A', 'R') OR e.evtevent = 'login' OR e.evtname !~ '^[A-Za-z0-9_]'
                        OR (SELECT p.pronamespace FROM pg_proc p WHERE p.oid = e.evtfoid) = 'allwrite'::regnamespace))

@@ -1,6 +1,6 @@
 /**
- * Captures DDL with event triggers. They are ENABLE ORIGIN, so they do not fire under session_replication_role =
- * replica, which covers the agent's own statements and those that it replays for other nodes.
+ * Captures DDL with event triggers. They are ENABLE ALWAYS, because a client may set session_replication_role to
+ * replica. Under that role they skip the agent's own statements and those that it replays for other nodes.
  *
  * Each command writes one row of allwrite.ddl, ordered among the row changes.
  *
@@ -78,14 +78,26 @@ BEGIN
   RETURN NULL;
 END $$;
 
+-- An event trigger calls this if it fires under the replica role. Returns false if the command is the agent's own.
+-- Otherwise it switches to `local`, and the trigger must switch back when it ends (features/replica-role).
+CREATE OR REPLACE FUNCTION allwrite.suspend_replica_role(context text) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF session_user = 'allwrite' OR context ~ E'\nPL/pgSQL function "?allwrite"?\\.' THEN RETURN false; END IF;
+  PERFORM allwrite.as_replica(false);
+  RETURN true;
+END $$;
+
 -- Rejects unsupported commands and prepares for the others. Runs as the invoker.
-CREATE OR REPLACE FUNCTION allwrite.ddl_start() RETURNS event_trigger
+CREATE OR REPLACE FUNCTION allwrite.at_ddl_start() RETURNS event_trigger
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   context text;
   is_top_level boolean;
+  is_replica boolean := current_setting('session_replication_role') = 'replica';
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
+  IF is_replica AND NOT allwrite.suspend_replica_role(context) THEN RETURN; END IF;
   is_top_level := strpos(context, E'\n') = 0;
   IF is_top_level OR allwrite.running_command_kinds() = '' THEN PERFORM allwrite.assert_heard(); END IF;
   IF tg_tag LIKE '% SUBSCRIPTION' THEN
@@ -126,6 +138,7 @@ BEGIN
   ELSIF tg_tag <> 'REINDEX' AND allwrite.may_be_quiet(context) THEN
     PERFORM allwrite.begin_quiet_command();
   END IF;
+  IF is_replica THEN PERFORM allwrite.as_replica(true); END IF;
 END $$;
 
 -- Keeps one letter for each level of nested DDL: 'r' if other nodes replay the command, and 'o' if its query runs on the
@@ -142,7 +155,7 @@ BEGIN
   RETURN coalesce(left(current_setting('allwrite.ddl_kinds', true), nullif(current_setting('allwrite.ddl_depth', true), '')::integer), '');
 END $$;
 
--- The part of ddl_start() that needs the agent's privileges.
+-- The part of at_ddl_start() that needs the agent's privileges.
 CREATE OR REPLACE FUNCTION allwrite.before_command(tag text, context text) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE statement text := allwrite.statement_text(context); counted bytea := allwrite.command_source(context);
@@ -170,7 +183,7 @@ BEGIN
 END $$;
 
 -- Returns whether a command may check or change a sequence's bounds. The declared bounds are then restored for its
--- duration, and ddl_end narrows them again.
+-- duration, and at_ddl_end() narrows them again.
 CREATE OR REPLACE FUNCTION allwrite.needs_open_sequences(tag text, statement text) RETURNS boolean
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT tag = 'ALTER SEQUENCE' AND statement ~* '\m(restart|start|increment|minvalue|maxvalue|cycle|cache|as|owned)\M'
@@ -445,7 +458,7 @@ CREATE OR REPLACE FUNCTION allwrite.on_drop(tag text, actor text, context text, 
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE statement text; permanent bigint; temporary bigint; tables text[]; objects text[]; facts jsonb;
 BEGIN
-  -- ALTER TABLE also drops objects, but ddl_end journals it. DROP OWNED fires both triggers.
+  -- ALTER TABLE also drops objects, but at_ddl_end() journals it. DROP OWNED fires both triggers.
   IF tag NOT LIKE 'DROP %' OR tag = 'DROP OWNED' OR allwrite.in_extension_script(context) THEN RETURN; END IF;
   SELECT count(*) FILTER (WHERE o.original AND NOT t), count(*) FILTER (WHERE o.original AND t),
          coalesce(array_agg(o.schema_name || '.' || o.object_name) FILTER (WHERE o.object_type = 'table' AND NOT t), '{}'),
@@ -494,50 +507,60 @@ END $$;
 
 -- These two functions record the caller's search_path, so they cannot have a SET clause. Until they replace the path,
 -- every name is qualified and no operator is used.
-CREATE OR REPLACE FUNCTION allwrite.ddl_end() RETURNS event_trigger
+CREATE OR REPLACE FUNCTION allwrite.at_ddl_end() RETURNS event_trigger
 LANGUAGE plpgsql SECURITY DEFINER AS $$
 DECLARE
   actor text := pg_catalog.current_setting('allwrite.actor');
   path text := pg_catalog.current_setting('search_path');
-  settings jsonb := allwrite.semantic_settings();
+  is_replica boolean := pg_catalog.current_setting('session_replication_role') OPERATOR(pg_catalog.=) 'replica';
+  settings jsonb;
   context text;
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
+  IF is_replica AND NOT allwrite.suspend_replica_role(context) THEN RETURN; END IF;
+  settings := allwrite.semantic_settings();
   PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
   PERFORM allwrite.on_ddl(tg_tag, actor, context, settings, allwrite.from_current(allwrite.statement_text(context)));
   PERFORM allwrite.leave_command();
   IF allwrite.may_be_quiet(context) THEN PERFORM allwrite.end_quiet_command(); END IF;
   PERFORM pg_catalog.set_config('allwrite.midway', '', true);
   PERFORM pg_catalog.set_config('search_path', path, true);
+  IF is_replica THEN PERFORM allwrite.as_replica(true); END IF;
 END $$;
 
-CREATE OR REPLACE FUNCTION allwrite.ddl_drop() RETURNS event_trigger
+CREATE OR REPLACE FUNCTION allwrite.at_ddl_drop() RETURNS event_trigger
 LANGUAGE plpgsql SECURITY DEFINER AS $$
 DECLARE
   actor text := pg_catalog.current_setting('allwrite.actor');
   path text := pg_catalog.current_setting('search_path');
-  settings jsonb := allwrite.semantic_settings();
+  is_replica boolean := pg_catalog.current_setting('session_replication_role') OPERATOR(pg_catalog.=) 'replica';
+  settings jsonb;
   context text;
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
+  IF is_replica AND NOT allwrite.suspend_replica_role(context) THEN RETURN; END IF;
+  settings := allwrite.semantic_settings();
   PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
   PERFORM allwrite.on_drop(tg_tag, actor, context, settings);
   IF tg_tag OPERATOR(pg_catalog.!~~) 'DROP %' OR tg_tag OPERATOR(pg_catalog.=) 'DROP OWNED' THEN
     PERFORM pg_catalog.set_config('allwrite.midway', tg_tag, true);
   END IF;
   PERFORM pg_catalog.set_config('search_path', path, true);
+  IF is_replica THEN PERFORM allwrite.as_replica(true); END IF;
 END $$;
 
 -- A table rewrite computes values that are not visible to logical decoding (rewrites.sql).
-CREATE OR REPLACE FUNCTION allwrite.ddl_rewrite() RETURNS event_trigger
+CREATE OR REPLACE FUNCTION allwrite.at_ddl_rewrite() RETURNS event_trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-DECLARE context text;
+DECLARE context text; is_replica boolean := current_setting('session_replication_role') = 'replica';
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
+  IF is_replica AND NOT allwrite.suspend_replica_role(context) THEN RETURN; END IF;
   PERFORM set_config('allwrite.midway', tg_tag, true);
   -- Take the remote table locks before the rewrite starts.
   PERFORM allwrite.lock_elsewhere(pg_event_trigger_table_rewrite_oid());
   PERFORM allwrite.before_rewrite(pg_event_trigger_table_rewrite_oid(), pg_event_trigger_table_rewrite_reason(), tg_tag, context);
+  IF is_replica THEN PERFORM allwrite.as_replica(true); END IF;
 END $$;
 
 -- The triggers had these names before schema version 13.
@@ -549,15 +572,23 @@ DROP EVENT TRIGGER IF EXISTS "~allwrite_ddl_start";
 DROP EVENT TRIGGER IF EXISTS "!allwrite_ddl_end";
 DROP EVENT TRIGGER IF EXISTS "!allwrite_ddl_drop";
 DROP EVENT TRIGGER IF EXISTS "!allwrite_ddl_rewrite";
-CREATE EVENT TRIGGER "~allwrite_ddl_start" ON ddl_command_start EXECUTE FUNCTION allwrite.ddl_start();
-CREATE EVENT TRIGGER "!allwrite_ddl_end" ON ddl_command_end EXECUTE FUNCTION allwrite.ddl_end();
-CREATE EVENT TRIGGER "!allwrite_ddl_drop" ON sql_drop EXECUTE FUNCTION allwrite.ddl_drop();
-CREATE EVENT TRIGGER "!allwrite_ddl_rewrite" ON table_rewrite EXECUTE FUNCTION allwrite.ddl_rewrite();
--- These names sort before those of ddl_end and ddl_drop. ENABLE ALWAYS permits a downgrade, because older releases
--- require exactly four triggers that fire on the origin only.
+-- The functions had these names up to release 0.4.0. The new ones must differ: a downgrade replaces the functions
+-- before the triggers, and the old code would capture the rest of its own installation.
+DROP EVENT TRIGGER IF EXISTS "~allwrite_ddl_replica";
+DROP FUNCTION IF EXISTS allwrite.ddl_start(), allwrite.ddl_end(), allwrite.ddl_drop(), allwrite.ddl_rewrite(),
+  allwrite.ddl_as_replica();
+CREATE EVENT TRIGGER "~allwrite_ddl_start" ON ddl_command_start EXECUTE FUNCTION allwrite.at_ddl_start();
+CREATE EVENT TRIGGER "!allwrite_ddl_end" ON ddl_command_end EXECUTE FUNCTION allwrite.at_ddl_end();
+CREATE EVENT TRIGGER "!allwrite_ddl_drop" ON sql_drop EXECUTE FUNCTION allwrite.at_ddl_drop();
+CREATE EVENT TRIGGER "!allwrite_ddl_rewrite" ON table_rewrite EXECUTE FUNCTION allwrite.at_ddl_rewrite();
+-- These names sort before those of the triggers above for the same events.
 DROP EVENT TRIGGER IF EXISTS "!allwrite_ddl_actor_drop";
 DROP EVENT TRIGGER IF EXISTS "!allwrite_ddl_actor_end";
 CREATE EVENT TRIGGER "!allwrite_ddl_actor_drop" ON sql_drop EXECUTE FUNCTION allwrite.ddl_actor();
 CREATE EVENT TRIGGER "!allwrite_ddl_actor_end" ON ddl_command_end EXECUTE FUNCTION allwrite.ddl_actor();
+ALTER EVENT TRIGGER "~allwrite_ddl_start" ENABLE ALWAYS;
+ALTER EVENT TRIGGER "!allwrite_ddl_end" ENABLE ALWAYS;
+ALTER EVENT TRIGGER "!allwrite_ddl_drop" ENABLE ALWAYS;
+ALTER EVENT TRIGGER "!allwrite_ddl_rewrite" ENABLE ALWAYS;
 ALTER EVENT TRIGGER "!allwrite_ddl_actor_drop" ENABLE ALWAYS;
 ALTER EVENT TRIGGER "!allwrite_ddl_actor_end" ENABLE ALWAYS;

@@ -69,7 +69,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
          AND regexp_count(context, '\n(SQL|PL/)') = 2 AND current_query() !~* 'exception'
 $$;
 
--- Only ddl_start() may call this, although it runs as the user. The caller is verified by the whole context and by the running
+-- Only at_ddl_start() may call this, although it runs as the user. The caller is verified by the whole context and by the running
 -- command, because part of a context can be forged. It must call with PERFORM, whose context lines never vary. An
 -- assignment gains an extra line for the rest of the session if a cancel arrives while it is being planned.
 CREATE OR REPLACE FUNCTION allwrite.begin_quiet_command() RETURNS void
@@ -81,7 +81,7 @@ BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
   caller := array_to_string((string_to_array(context, E'\n'))[3:], E'\n');
   IF (split_part(context, E'\n', 2) = 'SQL statement "SELECT allwrite.begin_quiet_command()"'
-      AND caller ~ '^PL/pgSQL function allwrite\.ddl_start\(\) line \d+ at PERFORM'
+      AND caller ~ '^PL/pgSQL function allwrite\.at_ddl_start\(\) line \d+ at PERFORM'
       AND allwrite.may_be_quiet(caller)) IS NOT TRUE THEN
     RAISE EXCEPTION 'permission denied for function begin_quiet_command' USING ERRCODE = '42501';
   END IF;
