@@ -294,6 +294,28 @@ test('REFRESH CONCURRENTLY neither blocks nor loses to writers and readers on an
   await equalEverywhere()
 })
 
+test('older snapshots on all nodes keep their rows if a concurrent refresh follows a rename', { skip }, async () => {
+  await bench.setUp(
+    'create table rate (n int)',
+    'insert into rate values (1)',
+    'create materialized view draft as table rate',
+    'create unique index on draft (n)',
+    'update rate set n = 2',
+  )
+  const readers = await Promise.all([1, 2].map((number) => bench.cluster().connect(number)))
+  for (const reader of readers) await reader.query('begin isolation level repeatable read; table rate')
+  const writer = await bench.on(1)
+  await writer.query('alter materialized view draft rename to rates; refresh materialized view concurrently rates')
+  await assertAllEqual(bench.cluster())
+  for (const reader of readers) {
+    assert.deepEqual((await reader.query('table rates')).rows, [{ n: 1 }])
+    await reader.end()
+  }
+  // A plain refresh must not be taken for a concurrent one, which an unpopulated view rejects.
+  await writer.query('refresh materialized view rates with no data; refresh materialized view rates')
+  await equalEverywhere()
+})
+
 test('overlapping refreshes on two nodes conflict only if they concern the same view', { skip }, async () => {
   for (const name of ['dice', 'coins'])
     await bench.setUp(

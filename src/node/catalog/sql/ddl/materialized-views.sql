@@ -46,14 +46,17 @@ REVOKE ALL ON FUNCTION allwrite.reserve_staging_oids(oid) FROM PUBLIC;
 -- functions in the view's indexes may depend.
 CREATE OR REPLACE FUNCTION allwrite.journal_refresh(view oid, settings jsonb) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE target record; command text;
+DECLARE target record; command text; locked oid[] := allwrite.locked_relations('AccessExclusiveLock');
 BEGIN
-  SELECT n.nspname, c.relname, c.relispopulated, format('%I.%I', n.nspname, c.relname) AS name, ARRAY[concat(n.nspname, '.', c.relname)] AS keys
+  -- A plain refresh gives the view the file of a transient table. The file is named after that table's OID, which stays
+  -- locked. The view's own lock proves nothing, because a rename takes it too.
+  SELECT n.nspname, c.relname, c.relispopulated, format('%I.%I', n.nspname, c.relname) AS name, ARRAY[concat(n.nspname, '.', c.relname)] AS keys,
+         NOT ARRAY[view, c.relfilenode] <@ locked AS is_concurrent
     INTO STRICT target FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = view;
   IF target.relispopulated THEN
     PERFORM allwrite.journal(format('SELECT allwrite.begin_refresh(%L)', target.name), 'allwrite', '{"search_path": "pg_catalog"}', target.keys, 'rows');
     PERFORM allwrite.journal_rows(view, 'pg_catalog', '{"existing": true, "schema": "allwrite", "name": "refreshed_rows"}');
-    command := format('SELECT allwrite.end_refresh(%L, %L, %L, %L)', target.name, view <> ALL (allwrite.locked_relations('AccessExclusiveLock')),
+    command := format('SELECT allwrite.end_refresh(%L, %L, %L, %L)', target.name, target.is_concurrent,
       allwrite.reserve_staging_oids(view),
       (SELECT string_agg(t.oid::regtype::text, ', ') FROM pg_type t WHERE t.oid >= 16384
           AND t.oid = ANY (allwrite.contained_types(ARRAY(SELECT a.atttypid FROM pg_attribute a WHERE a.attrelid = view AND a.attnum > 0)))));
