@@ -178,7 +178,7 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
     'large-objects': `capture_large_objects check_large_objects empty_owned_large_objects large_object replace_lo_manage
       untracked_large_object`,
     maintenance: 'report_statistics',
-    'replica-role': 'as_replica truncate_as_replica',
+    'replica-role': 'as_replica',
     'row-types': 'before_row_values journal_row_type_change prepare_row_types restore_row_types row_type_arguments',
     sequences: `declare_copied_bounds drawn_by every_sequence finish_sequences forget_node moved_sequences open_sequences
       place_sequences row_draws set_node settle_sequences truncate_restarted`,
@@ -189,7 +189,6 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
   aws: { 'bulk-loads': 'exclude_load export_load load_threshold' },
   iam: { backtrack: 'backtrack backtrack_position' },
   'pid-registry': { 'advisory-locks': 'lock_beat' },
-  'replica-role': { 'table-locks': 'lock_elsewhere' },
   sequences: { 'replica-role': 'as_replica' },
   'shared-objects': { 'large-objects': 'claimed_large_object' },
   subscriptions: { sequences: 'truncate_restarted' },

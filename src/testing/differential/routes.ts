@@ -94,7 +94,7 @@ export const routes: Readonly<Record<string, Route>> = {
     // A backtrack checks the foreign keys that this role has skipped.
     fits: ({ has }) => !has('backtrack'),
     make: ({ random, port, write, schemaChange }) => {
-      const form = random.pick<Form>(['transaction', 'string'])
+      const form = random.pick<Form>(['transaction', 'string', 'do'])
       const set = { sql: 'SET LOCAL session_replication_role = replica', generator: 'replica-role' }
       const statements = [...times(random.int(2), () => write(form)), set, ...schemaChange(form), ...write(form)]
       return [{ port, form, statements }]

@@ -154,7 +154,7 @@ test('DDL can follow the first SET of the replica role in the same batch', async
   if (!isControl) await assertAllEqual(cluster)
 })
 
-test('TRUNCATE fires none of the user’s triggers under the replica role, or is rejected', async () => {
+test('TRUNCATE fires none of the user’s triggers under the replica role', async () => {
   await client.query(`create trigger audit_before before truncate on child execute function fire();
     create trigger audit_after after truncate on parent execute function fire();
     set session_replication_role = replica`)
@@ -163,9 +163,60 @@ test('TRUNCATE fires none of the user’s triggers under the replica role, or is
   await client.query('commit')
   assert.equal(await found(), '8 0')
   await client.query('alter trigger audit_before on child rename to a_before')
-  assert.equal(await outcomeOf(client.query('truncate child')), isControl ? 'ok' : '0A000')
+  await client.query(`create temp table scratch (); create trigger audit after truncate on scratch execute function fire();
+    truncate scratch; truncate scratch, child; drop table scratch`)
+  assert.equal(await found(), '0')
   await client.query('drop trigger a_before on child; drop trigger audit_after on parent')
   if (!isControl) await assertAllEqual(cluster)
+})
+
+test('TRUNCATE in a function waits for decoding and for other nodes’ readers under the replica role', async () => {
+  await client.query('set session_replication_role = replica')
+  for (let round = 0; round < 5; round++)
+    await client.query(`do $$ begin
+      begin truncate fired; raise exception 'again'; exception when others then null; end;
+      insert into fired values ('row'); truncate fired; end $$`)
+  const reader = await cluster.connect(2)
+  await reader.query('begin; table fired')
+  const truncates = `set local lock_timeout = '200ms'; do $$ begin truncate fired; end $$`
+  assert.equal(await outcomeOf(client.query(truncates)), '55P03')
+  await reader.query('commit')
+  await reader.end()
+  if (!isControl) await assertAllEqual(cluster)
+})
+
+test('SET FROM CURRENT stores the replica role on all nodes', async () => {
+  await client.query('set session_replication_role = replica')
+  await client.query(`create function role() returns text set session_replication_role from current
+    return current_setting('session_replication_role')`)
+  if (!isControl) await assertAllEqual(cluster)
+  const other = await cluster.connect(2)
+  assert.deepEqual((await other.query('select role()')).rows, [{ role: 'replica' }])
+  await other.end()
+})
+
+test('setval() fires no event trigger under the replica role, and otherwise keeps the search path', async () => {
+  await client.query(`create function fire_unqualified() returns event_trigger language plpgsql as
+      $$ begin insert into fired values (tg_tag); end $$;
+    create event trigger unqualified on ddl_command_end execute function fire_unqualified()`)
+  try {
+    await client.query(`set local session_replication_role = replica; select setval('child_id_seq', 2000)`)
+    assert.equal(await found(), '0')
+    await client.query(`select setval('child_id_seq', 3000)`)
+  } finally {
+    await client.query('drop event trigger unqualified')
+  }
+  assert.equal((await client.query('insert into child (parent) values (1) returning id')).rows[0]?.id, 3001)
+})
+
+test('a deferred trigger that does not write also sees the replica role', async () => {
+  await client.query(`create table checked (n int);
+    create function refuse() returns trigger language plpgsql as $$ begin
+      if current_setting('session_replication_role') <> 'replica' then raise check_violation; end if; return null; end $$;
+    create constraint trigger refuse after insert on checked initially deferred for each row execute function refuse()`)
+  assert.equal(await outcomeOf(client.query('insert into checked values (1)')), '23514')
+  await client.query('begin; insert into checked values (2); set local session_replication_role = replica; commit')
+  assert.deepEqual((await client.query('table checked')).rows, [{ n: 2 }])
 })
 
 test('DDL under the replica role fires no event trigger, and no trigger for its writes', async () => {

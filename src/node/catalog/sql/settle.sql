@@ -55,7 +55,7 @@ BEGIN
   FOR wanted IN
     SELECT w.*, g.oid AS present
       -- Triggers fire in name order, and a user's trigger may skip the row.
-      FROM (VALUES ('allwrite_truncate'::name, 'allwrite.before_truncate()'::regprocedure, before_truncate, 'O'::"char", 0, ''::bytea, has_rows),
+      FROM (VALUES ('allwrite_truncate'::name, 'allwrite.before_truncate()'::regprocedure, before_truncate, 'A'::"char", 0, ''::bytea, has_rows),
                    ('!allwrite_draws', 'allwrite.row_draws()', before_insert_of_row, 'O', drawn.count, drawn.arguments, has_rows AND drawn.count > 0),
                    ('!allwrite_write', 'allwrite.before_write()', before_write_or_truncate, 'A', 0, '', true),
                    ('~allwrite_settings', 'allwrite.before_indexed_row()', before_insert_or_update_of_row, 'A', 1,

@@ -7,8 +7,7 @@
 import { sqlFile, type Feature, type Plan, type SessionHandle, type SessionHooks } from '../../feature-api.ts'
 
 /** Whether a statement is replicated only if ordinary triggers fire. */
-const needsTriggers = ({ statement }: Plan): boolean =>
-  statement?.kind === 'journaled' || statement?.tag === 'TRUNCATE TABLE' || statement?.tag === 'NOTIFY'
+const needsTriggers = ({ statement }: Plan): boolean => statement?.kind === 'journaled' || statement?.tag === 'NOTIFY'
 
 export function replicaRoleHooks(session: SessionHandle): SessionHooks {
   /** The last transaction that may have been switched to `local`. */

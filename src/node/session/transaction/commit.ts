@@ -334,7 +334,9 @@ export class Commit implements Committer {
     }
     if (!this.#mayDefer || !core.work.mayHaveUndecodedWrites) return undefined
     const answer = await core.call('deferrable_triggers', [])
-    this.#hasWritingTriggers = typeof answer.value === 'string' && mayTriggersWrite(core, answer.value)
+    // Only a paused COMMIT runs the triggers under the replica role.
+    this.#hasWritingTriggers =
+      typeof answer.value === 'string' && (core.settings.mayBeReplica || mayTriggersWrite(core, answer.value))
     return failureOfChecks([answer], undefined)
   }
 

@@ -65,16 +65,16 @@ END $$;
 
 -- TRUNCATE gives its table a new file, which changes the catalogs, but it fires no event trigger.
 -- allwrite.settle_tables() therefore adds this trigger to every table. It waits only if the table may have undecoded
--- rows, so that a TRUNCATE of many tables does not wait for each.
+-- rows, so that a TRUNCATE of many tables does not wait for each. It also acts under a client's replica role.
 CREATE OR REPLACE FUNCTION allwrite.before_truncate() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
+  IF session_user = 'allwrite' AND current_setting('session_replication_role') = 'replica' THEN RETURN NULL; END IF;
   IF pg_stat_get_xact_tuples_inserted(tg_relid) + pg_stat_get_xact_tuples_updated(tg_relid) + pg_stat_get_xact_tuples_deleted(tg_relid) > 0
      OR NOT current_setting('track_counts')::boolean THEN
     PERFORM allwrite.await_decoding();
   END IF;
   PERFORM allwrite.lock_elsewhere(tg_relid);
-  IF current_setting('allwrite.as_replica', true) = 'on' THEN PERFORM allwrite.truncate_as_replica(tg_relid); END IF;
   RETURN NULL;
 END $$;
 
@@ -208,6 +208,19 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.has_scanned(oid[]) FROM PUBLIC;
 
+-- If a command has updated a relation's row, and another transaction has done so since a fixed snapshot was taken, our
+-- queries see both versions.
+CREATE OR REPLACE FUNCTION allwrite.reject_outdated(relations oid[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF current_setting('transaction_isolation') = 'read committed' THEN RETURN; END IF;
+  IF EXISTS (SELECT FROM pg_class c WHERE c.oid = ANY (relations) GROUP BY c.oid HAVING count(*) > 1) THEN
+    RAISE EXCEPTION 'could not serialize access due to a concurrent schema change' USING ERRCODE = '40001',
+      HINT = 'Retry the transaction.';
+  END IF;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.reject_outdated(oid[]) FROM PUBLIC;
+
 -- Journals the commands in pg_event_trigger_ddl_commands(), except those on temporary objects. Uses generic plans,
 -- because planning its queries takes longer than running them.
 -- actor: the role that ran the command. facts: for catalog/resolve.ts.
@@ -247,6 +260,7 @@ BEGIN
   IF tag = 'REINDEX' THEN PERFORM allwrite.warn_of_local_rebuild(made); END IF;
   -- The sql_drop trigger has journaled DROP commands, and REINDEX is local to each node.
   IF tag LIKE 'DROP %' AND tag <> 'DROP OWNED' OR tag = 'REINDEX' THEN RETURN; END IF;
+  PERFORM allwrite.reject_outdated(made);
 
   -- For a standalone table, both lists are known without examining the rest of the transaction, which may have created
   -- thousands of tables.
@@ -514,13 +528,16 @@ DECLARE
   path text := pg_catalog.current_setting('search_path');
   is_replica boolean := pg_catalog.current_setting('session_replication_role') OPERATOR(pg_catalog.=) 'replica';
   settings jsonb;
+  facts jsonb;
   context text;
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
   IF is_replica AND NOT allwrite.suspend_replica_role(context) THEN RETURN; END IF;
   settings := allwrite.semantic_settings();
   PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
-  PERFORM allwrite.on_ddl(tg_tag, actor, context, settings, allwrite.from_current(allwrite.statement_text(context)));
+  facts := allwrite.from_current(allwrite.statement_text(context));
+  IF is_replica THEN facts := jsonb_set(facts, '{current, session_replication_role}', '"replica"', false); END IF;
+  PERFORM allwrite.on_ddl(tg_tag, actor, context, settings, facts);
   PERFORM allwrite.leave_command();
   IF allwrite.may_be_quiet(context) THEN PERFORM allwrite.end_quiet_command(); END IF;
   PERFORM pg_catalog.set_config('allwrite.midway', '', true);
@@ -559,6 +576,7 @@ BEGIN
   PERFORM set_config('allwrite.midway', tg_tag, true);
   -- Take the remote table locks before the rewrite starts.
   PERFORM allwrite.lock_elsewhere(pg_event_trigger_table_rewrite_oid());
+  PERFORM allwrite.reject_outdated(ARRAY[pg_event_trigger_table_rewrite_oid()]);
   PERFORM allwrite.before_rewrite(pg_event_trigger_table_rewrite_oid(), pg_event_trigger_table_rewrite_reason(), tg_tag, context);
   IF is_replica THEN PERFORM allwrite.as_replica(true); END IF;
 END $$;
