@@ -294,26 +294,45 @@ test('REFRESH CONCURRENTLY neither blocks nor loses to writers and readers on an
   await equalEverywhere()
 })
 
-test('older snapshots on all nodes keep their rows if a concurrent refresh follows a rename', { skip }, async () => {
+test('older snapshots on all nodes do not see a concurrent refresh, whatever precedes it', { skip }, async () => {
   await bench.setUp(
     'create table rate (n int)',
     'insert into rate values (1)',
     'create materialized view draft as table rate',
     'create unique index on draft (n)',
-    'update rate set n = 2',
   )
   const readers = await Promise.all([1, 2].map((number) => bench.cluster().connect(number)))
-  for (const reader of readers) await reader.query('begin isolation level repeatable read; table rate')
   const writer = await bench.on(1)
-  await writer.query('alter materialized view draft rename to rates; refresh materialized view concurrently rates')
-  await assertAllEqual(bench.cluster())
-  for (const reader of readers) {
-    assert.deepEqual((await reader.query('table rates')).rows, [{ n: 1 }])
-    await reader.end()
+  const openings = ['alter materialized view draft rename to rates', 'refresh materialized view rates']
+  for (const [index, opening] of openings.entries()) {
+    for (const reader of readers) await reader.query('begin isolation level repeatable read; table rate')
+    await writer.query(`${opening}; update rate set n = n + 1; refresh materialized view concurrently rates`)
+    await assertAllEqual(bench.cluster())
+    for (const reader of readers) {
+      assert.deepEqual((await reader.query('table rates')).rows, [{ n: index + 1 }])
+      await reader.query('commit')
+    }
   }
+  await Promise.all(readers.map((reader) => reader.end()))
   // A plain refresh must not be taken for a concurrent one, which an unpopulated view rejects.
   await writer.query('refresh materialized view rates with no data; refresh materialized view rates')
   await equalEverywhere()
+})
+
+test('DDL with a fixed snapshot gets 40001 if its relation has been given a new file since', { skip }, async () => {
+  await bench.setUp('create table tariff (n int)', 'create materialized view tariffs as table tariff')
+  const other = await bench.on(1)
+  await bench.withClient(1, async (client) => {
+    for (const [earlier, command] of [
+      ['refresh materialized view tariffs', 'refresh materialized view tariffs'],
+      ['truncate tariff', 'alter table tariff add extra int default random()'],
+    ]) {
+      await client.query('begin isolation level repeatable read; select 1')
+      await other.query(earlier!)
+      assert.equal(await outcomeOf(client.query(command!)), '40001')
+      await client.query('rollback')
+    }
+  })
 })
 
 test('overlapping refreshes on two nodes conflict only if they concern the same view', { skip }, async () => {

@@ -42,22 +42,28 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.reserve_staging_oids(oid) FROM PUBLIC;
 
+-- Returns whether the running command has refreshed the view concurrently. That requires an index, and a plain refresh
+-- gives every index a new file. Locks prove nothing, because an earlier command may have taken them.
+CREATE OR REPLACE FUNCTION allwrite.was_refreshed_concurrently(view oid) RETURNS boolean
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  SELECT coalesce(NOT bool_or(allwrite.written_after(c.xmin, c.cmin, allwrite.last_checkpoint())), false)
+    FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid WHERE i.indrelid = view AND i.indisvalid
+$$;
+REVOKE ALL ON FUNCTION allwrite.was_refreshed_concurrently(oid) FROM PUBLIC;
+
 -- Journals the current contents of a view that this transaction has locked. settings: those of the session, on which
 -- functions in the view's indexes may depend.
 CREATE OR REPLACE FUNCTION allwrite.journal_refresh(view oid, settings jsonb) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE target record; command text; locked oid[] := allwrite.locked_relations('AccessExclusiveLock');
+DECLARE target record; command text;
 BEGIN
-  -- A plain refresh gives the view the file of a transient table. The file is named after that table's OID, which stays
-  -- locked. The view's own lock proves nothing, because a rename takes it too.
-  SELECT n.nspname, c.relname, c.relispopulated, format('%I.%I', n.nspname, c.relname) AS name, ARRAY[concat(n.nspname, '.', c.relname)] AS keys,
-         NOT ARRAY[view, c.relfilenode] <@ locked AS is_concurrent
+  SELECT n.nspname, c.relname, c.relispopulated, format('%I.%I', n.nspname, c.relname) AS name, ARRAY[concat(n.nspname, '.', c.relname)] AS keys
     INTO STRICT target FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = view;
   IF target.relispopulated THEN
     PERFORM allwrite.journal(format('SELECT allwrite.begin_refresh(%L)', target.name), 'allwrite', '{"search_path": "pg_catalog"}', target.keys, 'rows');
     PERFORM allwrite.journal_rows(view, 'pg_catalog', '{"existing": true, "schema": "allwrite", "name": "refreshed_rows"}');
-    command := format('SELECT allwrite.end_refresh(%L, %L, %L, %L)', target.name, target.is_concurrent,
-      allwrite.reserve_staging_oids(view),
+    command := format('SELECT allwrite.end_refresh(%L, %L, %L, %L)', target.name,
+      allwrite.was_refreshed_concurrently(view), allwrite.reserve_staging_oids(view),
       (SELECT string_agg(t.oid::regtype::text, ', ') FROM pg_type t WHERE t.oid >= 16384
           AND t.oid = ANY (allwrite.contained_types(ARRAY(SELECT a.atttypid FROM pg_attribute a WHERE a.attrelid = view AND a.attnum > 0)))));
   ELSE
