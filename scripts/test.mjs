@@ -171,7 +171,8 @@ async function runFiles(files, { runDir, node, retries, onResult }) {
 }
 
 async function withSharedCluster(files, run) {
-  if (files.length === 0) return
+  // A control run has no cluster to share, so each file starts its own plain server.
+  if (files.length === 0 || process.env.ALLWRITE_TEST_CONTROL === '1') return run(files)
   const { shareCluster } = await import(join(dist, 'testing/shared-cluster.js'))
   const cluster = await shareCluster()
   try {
