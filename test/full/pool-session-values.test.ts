@@ -94,6 +94,22 @@ test('sequence values survive a rollback, an error and RESET ALL, but not DISCAR
   }
 })
 
+test('setval() sets last_value and the currval() of its own session, but not lastval()', { skip }, async () => {
+  await using one = await connect(narrow.url)
+  await using other = await connect(narrow.url)
+  await one.client.query('CREATE SEQUENCE placed INCREMENT 2')
+  await one.value("SELECT nextval('placed')")
+  const id = await one.value(insert)
+  await other.value('SELECT 1')
+  await one.value("SELECT setval('placed', 100)")
+  await assert.rejects(other.value("SELECT currval('placed')"), undefinedValue)
+  const shown = `SELECT concat_ws(' ', s.last_value, s.is_called, v.last_value, currval('placed'), lastval())
+    FROM placed s, pg_sequences v WHERE v.sequencename = 'placed'`
+  assert.equal(await one.value(shown), `100 t 100 100 ${id}`)
+  assert.equal(await other.value("SELECT nextval('placed')"), '102')
+  await one.client.query('DROP SEQUENCE placed')
+})
+
 test('currval() follows a session for a sequence with a cache', { skip }, async () => {
   await using one = await connect(narrow.url)
   await using other = await connect(narrow.url)

@@ -33,13 +33,31 @@ BEGIN
   IF replica THEN PERFORM allwrite.as_replica(true); END IF;
 END $$;
 
+-- Marks the value before a restarted sequence's first as used, so that last_value shows it. Any user may call this,
+-- because the next value stays the same, and the transaction has the sequence to itself.
+CREATE OR REPLACE FUNCTION allwrite.mark_previous_value(target regclass) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  PERFORM allwrite.raw_setval(target, d.last_value - p.seqincrement, true)
+     FROM pg_sequence_here p, allwrite.raw_pg_get_sequence_data(target) d
+    WHERE p.seqrelid = target AND NOT d.is_called
+      AND d.last_value::numeric - p.seqincrement BETWEEN p.seqmin AND p.seqmax
+      AND (EXISTS (SELECT FROM allwrite.range g WHERE g.sequence = target AND g.pending AND allwrite.own_write(g.xmin))
+           OR EXISTS (SELECT FROM pg_class c WHERE c.oid = target AND c.relnamespace = pg_my_temp_schema()));
+END $$;
+
 -- These functions have no SET clause, because the user's event triggers need the session's search_path.
 CREATE OR REPLACE FUNCTION pg_catalog.setval(sequence regclass, value bigint, is_called boolean) RETURNS bigint
 LANGUAGE plpgsql VOLATILE STRICT AS $$
 DECLARE planned pg_catalog.record := allwrite.plan_setval(sequence, value, is_called);
 BEGIN
-  IF planned.command IS NOT NULL THEN EXECUTE planned.command; END IF;
-  IF planned.is_last THEN PERFORM pg_catalog.nextval(sequence); END IF;
+  IF planned.command IS NULL THEN RETURN value; END IF;
+  EXECUTE planned.command;
+  IF planned.is_last THEN
+    PERFORM pg_catalog.nextval(sequence);
+  ELSIF is_called THEN
+    PERFORM allwrite.mark_previous_value(sequence);
+  END IF;
   RETURN value;
 END $$;
 CREATE OR REPLACE FUNCTION pg_catalog.setval(sequence regclass, value bigint) RETURNS bigint
