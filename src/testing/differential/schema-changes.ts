@@ -67,7 +67,8 @@ export const schemaChanges: Readonly<Record<string, Action>> = {
   'planned-function': {
     forms: ['transaction'],
     make: ({ slot }) => [
-      `SET LOCAL app.bound = ${slot}`,
+      // A transaction may run this twice, and cannot change the value after a write (docs/sql-reference.md).
+      'SET LOCAL app.bound = 1',
       `CREATE FUNCTION bound${slot}() RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN current_setting(''app.bound''); END'`,
       `CREATE TABLE planned${slot} (id int PRIMARY KEY, parent int)`,
       `CREATE INDEX ON planned${slot} (id) WHERE parent = bound${slot}()`,
