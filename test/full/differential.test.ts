@@ -1,13 +1,13 @@
 /** Runs the differential tester on three nodes, and on the routes that are rare or expensive (docs/testing.md). */
 import { test } from 'node:test'
 import { needsCluster } from '#testing/cluster.ts'
-import { assertNoDifference, assertRoutesTaken } from '#testing/differential/assert.ts'
+import { assertNoDifference } from '#testing/differential/assert.ts'
 
 const skip = needsCluster
 
 test('random histories leave three nodes equal to one PostgreSQL server', { skip }, async (context) => {
-  const report = await assertNoDifference(context, { nodes: 3, histories: 40, omit: ['restore'] })
-  assertRoutesTaken(report, ['apply-worker', 'sql-applier', 'bulk-load', 'speculative-apply', 'speculative-ddl', 'cdc'])
+  const routes = ['apply-worker', 'sql-applier', 'bulk-load', 'speculative-apply', 'speculative-ddl', 'cdc']
+  await assertNoDifference(context, { nodes: 3, histories: 40, omit: ['restore'], routes })
 })
 
 test('batched and forwarded statements have the same effect as on one PostgreSQL server', { skip }, async (context) => {
@@ -15,16 +15,16 @@ test('batched and forwarded statements have the same effect as on one PostgreSQL
   for (const route of ['batching', 'forwarding']) {
     // These traits run no user-defined code, which would make the table ineligible.
     const only = [route, 'toast', 'stored-column', 'owner']
-    assertRoutesTaken(await assertNoDifference(context, { nodes: 2, histories: 4, only, omit: ['restore'] }), [route])
+    await assertNoDifference(context, { nodes: 2, histories: 4, only, omit: ['restore'], routes: [route] })
   }
 })
 
 test('an undo and a backtrack have the effect of a rollback on one PostgreSQL server', { skip }, async (context) => {
   const only = ['backtrack']
-  assertRoutesTaken(await assertNoDifference(context, { nodes: 2, histories: 6, only, omit: ['restore', 'cdc'] }), only)
+  await assertNoDifference(context, { nodes: 2, histories: 6, only, omit: ['restore', 'cdc'], routes: only })
 })
 
 test('a cluster that is restored from the archive equals one PostgreSQL server', { skip }, async (context) => {
   const only = ['restore']
-  assertRoutesTaken(await assertNoDifference(context, { nodes: 2, histories: 1, only }), only)
+  await assertNoDifference(context, { nodes: 2, histories: 1, only, routes: only })
 })
