@@ -176,7 +176,7 @@ async function withSharedCluster(files, run) {
   const { shareCluster } = await import(join(dist, 'testing/shared-cluster.js'))
   const cluster = await shareCluster()
   try {
-    await run(files, cluster.env)
+    return await run(files, cluster.env)
   } finally {
     await cluster[Symbol.asyncDispose]()
   }
