@@ -5,6 +5,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
 import { serverHung } from '#testing/agent-errors.ts'
+import { withClient } from '#testing/client.ts'
 import { outcomeOf } from '#testing/errors.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { isQuickRun, slowTest } from '#testing/slow-test.ts'
@@ -181,6 +182,19 @@ slowTest('TRUNCATE after DDL may reset the flags of an index, but a direct write
   })
   await client.query('begin; create table beside_flagged (); truncate flagged; create index on flagged (n); commit')
   await equalEverywhere()
+})
+
+test('at REPEATABLE READ, DDL fails with 40001 if its table was truncated after the snapshot', async () => {
+  await on(1).query('create table emptied (id int primary key, n int)')
+  await withClient(cluster().urlOf(1), async (client) => {
+    for (const change of ['add m int', 'alter n type bigint']) {
+      await client.query('begin isolation level repeatable read; select 1')
+      await on(1).query('truncate emptied')
+      await assert.rejects(client.query(`alter table emptied ${change}`), { code: '40001' }, change)
+      await client.query('rollback')
+    }
+  })
+  await assertAllEqual(cluster())
 })
 
 slowTest('ADD COLUMN … DEFAULT now() stores the same values on every node (RULES 7)', async () => {

@@ -209,11 +209,10 @@ $$;
 REVOKE ALL ON FUNCTION allwrite.has_scanned(oid[]) FROM PUBLIC;
 
 -- If a command has updated a relation's row, and another transaction has done so since a fixed snapshot was taken, our
--- queries see both versions.
+-- queries see both versions. At READ COMMITTED, the callers skip this check.
 CREATE OR REPLACE FUNCTION allwrite.reject_outdated(relations oid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  IF current_setting('transaction_isolation') = 'read committed' THEN RETURN; END IF;
   IF EXISTS (SELECT FROM pg_class c WHERE c.oid = ANY (relations) GROUP BY c.oid HAVING count(*) > 1) THEN
     RAISE EXCEPTION 'could not serialize access due to a concurrent schema change' USING ERRCODE = '40001',
       HINT = 'Retry the transaction.';
@@ -260,7 +259,7 @@ BEGIN
   IF tag = 'REINDEX' THEN PERFORM allwrite.warn_of_local_rebuild(made); END IF;
   -- The sql_drop trigger has journaled DROP commands, and REINDEX is local to each node.
   IF tag LIKE 'DROP %' AND tag <> 'DROP OWNED' OR tag = 'REINDEX' THEN RETURN; END IF;
-  PERFORM allwrite.reject_outdated(made);
+  IF current_setting('transaction_isolation') <> 'read committed' THEN PERFORM allwrite.reject_outdated(made); END IF;
 
   -- For a standalone table, both lists are known without examining the rest of the transaction, which may have created
   -- thousands of tables.
@@ -576,7 +575,9 @@ BEGIN
   PERFORM set_config('allwrite.midway', tg_tag, true);
   -- Take the remote table locks before the rewrite starts.
   PERFORM allwrite.lock_elsewhere(pg_event_trigger_table_rewrite_oid());
-  PERFORM allwrite.reject_outdated(ARRAY[pg_event_trigger_table_rewrite_oid()]);
+  IF current_setting('transaction_isolation') <> 'read committed' THEN
+    PERFORM allwrite.reject_outdated(ARRAY[pg_event_trigger_table_rewrite_oid()]);
+  END IF;
   PERFORM allwrite.before_rewrite(pg_event_trigger_table_rewrite_oid(), pg_event_trigger_table_rewrite_reason(), tg_tag, context);
   IF is_replica THEN PERFORM allwrite.as_replica(true); END IF;
 END $$;
