@@ -18,7 +18,7 @@ import { recordAllocation } from './proven-code.ts'
 
 const cursorCommands: ReadonlySet<string> = new Set(['FETCH', 'MOVE', 'CLOSE CURSOR', 'CLOSE CURSOR ALL'])
 const queryCommands: ReadonlySet<string> = new Set(['SELECT', 'INSERT', 'UPDATE', 'DELETE', 'MERGE'])
-/** DDL in the functions that a query calls is never excluded from decoding. */
+/** DDL in the functions that a query calls is never excluded from decoding. For imports from S3, see external-calls.ts. */
 const neverExcluded: ReadonlySet<string> = new Set([
   ...queryCommands,
   ...cursorCommands,

@@ -22,6 +22,8 @@ export function admitExternalCall(core: Core, call: string, repeatable: boolean)
   if (core.work.batched && core.state === 'implicit')
     return rejection(call, 'The transaction contains statements of other clients.')
   if (core.aborting) return rejection(call, 'The transaction has lost a conflict with another node.')
+  // An import from S3 may continue as a bulk load, although its statement is a query (features/aws/s3.sql).
+  core.work.mayHaveExcluded = true
   if (repeatable) return undefined
   core.out.release()
   core.out.reportNow({ effect: 'externalCall' })
