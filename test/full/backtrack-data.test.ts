@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import type { Client } from 'pg'
+import { serverHung } from '#testing/agent-errors.ts'
 import { allwriteBin, needsCluster, startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { assertAllEqual, checksums } from '#testing/equality.ts'
@@ -135,6 +136,49 @@ test('a backtrack under concurrent writes undoes whole transactions and loses no
     [],
   )
 })
+
+test(
+  'a lagging node resolves a target among all earlier commits, also those that it has not applied',
+  { skip },
+  async () => {
+    const [writer, lagging] = [clients[0]!, clients[1]!]
+    await writer.query('create table late (id serial primary key, label text)')
+    await assertAllEqual(cluster)
+    const { rows } = await lagging.query<{ pid: number }>(
+      `select pid from pg_stat_get_activity(null) join pg_database d on d.oid = datid
+      where backend_type = 'logical replication apply worker' and datname = current_database()`,
+    )
+    const worker = rows[0]!.pid
+    const targets = {
+      position: () => latest(writer),
+      time: async (): Promise<string> => {
+        await runFor(20)
+        const now = new Date().toISOString()
+        await runFor(20)
+        return now
+      },
+    }
+    cluster.expectErrors(serverHung)
+    const kept: { label: string }[] = []
+    for (const [label, takeTarget] of Object.entries(targets)) {
+      let backtracked: Promise<unknown>
+      process.kill(worker, 'SIGSTOP')
+      try {
+        await writer.query('insert into late (label) values ($1)', [label])
+        kept.push({ label })
+        const target = await takeTarget()
+        await writer.query(`insert into late (label) values ('undone')`)
+        backtracked = lagging.query(`select * from allwrite.backtrack($1, 'late')`, [target])
+        await Promise.race([backtracked, runFor(300)])
+      } finally {
+        process.kill(worker, 'SIGCONT')
+      }
+      await backtracked
+      assert.deepEqual((await lagging.query('select label from late order by id')).rows, kept)
+      await assertAllEqual(cluster)
+    }
+  },
+)
 
 test(
   'a row’s history lists the time, node, role and values of each change, and a preview lists the transactions',

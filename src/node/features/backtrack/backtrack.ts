@@ -100,9 +100,14 @@ const toAnswer = (error: AllwriteError): object => ({
 export const createBacktracks = (options: BacktracksOptions): { readonly enter: (pid: number) => SessionUpcalls } => {
   let connecting: Promise<pg.Client> | undefined
 
+  /**
+   * A request may refer to commits that another node acknowledged just before it, so this node first catches up.
+   * Otherwise a time would resolve to this node's position, and a backtrack would also undo commits before that time.
+   */
   const readRange = async (): Promise<BacktrackRange> => {
     const since = await options.since()
     if (since === undefined) throw noWindow()
+    await options.catchUp()
     const { first } = await options.journal.tail(options.signal)
     const latest = options.applied()
     const found = await findBacktrackRange(options, { since, first, applied: latest })
@@ -133,9 +138,7 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
     return { at, more, shapes }
   }
 
-  /** The transactions may have committed on another node just before the call, so this node first catches up. */
   const answerForUndo = async (client: pg.Client, upcall: Question): Promise<object> => {
-    await options.catchUp()
     const { request, filter, transactions = [], after, hasOidColumn } = upcall
     const only = upcall.tables ?? undefined
     const known = await readRange()
@@ -153,8 +156,6 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
   const answerOf = async (client: pg.Client, upcall: Question): Promise<object> => {
     if (upcall.do === 'locked') return {}
     if (['transactions', 'reverse', 'check'].includes(upcall.do)) return answerForUndo(client, upcall)
-    // A history is traced back from the table's current name, so it must include the DDL that the session has seen.
-    if (upcall.key !== undefined) await options.catchUp()
     const known = await readRange()
     if (upcall.do === 'reach') return known
     const tables = upcall.tables ?? undefined
