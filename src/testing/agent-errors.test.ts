@@ -38,6 +38,16 @@ for (const format of ['json', 'text']) {
   })
 }
 
+test('a truncated entry is allowed only after the loss of a server, and only if it shows no programming error', (context) => {
+  const { dir, path } = setUp(context)
+  const errors = watchAgentErrors(dir)
+  appendFileSync(path, '{"level":50,"err":{"type":"AllwriteError","message":"No space left on\n')
+  appendFileSync(path, '{"level":50,"err":{"type":"TypeError"\n')
+  assert.equal(errors.unexpected().length, 2)
+  errors.expect(serverLost)
+  assert.deepEqual(errors.unexpected(), ['ERROR in a truncated line: {"level":50,"err":{"type":"TypeError"'])
+})
+
 test('entries from before the watch and from an ignored period are allowed, and a rotated log is read', async (context) => {
   const { dir, path, log } = setUp(context)
   log.error('copied')

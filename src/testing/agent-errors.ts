@@ -15,9 +15,10 @@ import { errnoOf } from './errors.ts'
 /**
  * An agent exits because its PostgreSQL server, one of its own connections or its data directory is gone. The cause
  * that it logs depends on which loss it notices first, so every cause matches except a programming error.
+ * If the disk is full, the entry can end before its message.
  */
 export const serverLost =
-  /ERROR (node is exiting|agent is exiting|a submission has no outcome|could not roll back)(?!.*(TypeError|RangeError|ReferenceError|invariant broken|was inconsistent))/
+  /ERROR (node is exiting|agent is exiting|a submission has no outcome|could not roll back|in a truncated line)(?!.*(TypeError|RangeError|ReferenceError|invariant broken|was inconsistent))/
 
 /** An agent closes all sessions because its PostgreSQL server has been suspended for a long time. */
 export const serverHung = /ERROR PostgreSQL is still not responding/
