@@ -26,6 +26,10 @@ export type Outcome = readonly (readonly Message[])[]
 const failingSql = 'select 1 / 0'
 const failingMessage: Message = ['D', 'P', 'missing portal']
 
+/** A Parse of the unnamed statement destroys the previous one, even if it fails. */
+const failingLike = ([type, name]: Message): Message =>
+  type === 'P' && name === '' ? ['P', '', 'selec'] : failingMessage
+
 const executeAside = (sql: string): Message[] => [['C', 'S', 'aside'], ...execution(sql, 'aside')]
 
 /** Returns the alternatives for what a failing statement has done. A COMMIT that fails ends its transaction. */
@@ -42,7 +46,7 @@ const failuresOf = (message: Message, statements: readonly string[], count: numb
   effectsOf(statements[count] ?? '').map((effects) => {
     if (message[0] === 'S') return [failingMessage, message]
     if (message[0] === 'E') return [...effects.flatMap(executeAside), failingMessage]
-    if (!endsRequest(message)) return [failingMessage]
+    if (!endsRequest(message)) return [failingLike(message)]
     // A procedure can commit only if it is the query's only statement.
     const failsItself = statements.length === 1 && effects.some((sql) => sql.includes(procedureFails.always))
     return [query(...statements.slice(0, count), ...effects, ...(failsItself ? [] : [failingSql]))]
@@ -89,7 +93,9 @@ export const outcomesOf = (
     if (completed === 0 && error.includes('could not continue the transaction on another node'))
       next.push(...next.map((outcome) => outcome.with(at, [...executeAside('close all'), ...outcome[at]!])))
     if (error.startsWith('E 40001') && precedesCommit(messages, statements, at))
-      next.push(...outcomes.map((outcome) => outcome.with(at, [...executeAside('rollback'), failingMessage])))
+      next.push(
+        ...outcomes.map((outcome) => outcome.with(at, [...executeAside('rollback'), failingLike(messages[at]!)])),
+      )
     if (isFatal(error) || error.startsWith('E 08007')) {
       next.push(...outcomes)
       for (let index = at; index <= lastAffected(messages, interruption); index++) {

@@ -44,7 +44,8 @@ export const styles: Readonly<Record<string, (driver: Driver) => Dialogue<unknow
     ]
     for (let left = driver.status === 'I' ? pick(1, 7) : 1; left > 0; left--)
       if ((yield* driver.send([['P', '', increment], ...run, sync])).some(isError)) return
-    yield* driver.send([...pick<Message[]>([], [['D', 'S', '']], [['C', 'S', '']], [['P', '', 'selec']]), sync])
+    const between = pick<Message[]>([], [['D', 'S', '']], [['C', 'S', '']], [['P', '', 'selec']], [query(driver.sql())])
+    yield* driver.send([...between, sync])
     yield* driver.send([...run, ...(driver.random.chance(0.5) ? driver.call() : []), sync])
   },
   // JDBC, pgx and Npgsql

@@ -201,7 +201,7 @@ export class FastPath implements RoundTripListener {
     if (statement === undefined || !isCertainlySingleStatement(request)) return false
     const plan = this.#planOf(statement)
     if (plan === undefined || sentText(statement, text, false) !== text) return false
-    core.names.queried()
+    core.names.dropUnnamed()
     this.#send(request, [plan], this.#options)
     return true
   }

@@ -163,8 +163,8 @@ export class StatementNames {
     return this.#portals.get(name)
   }
 
-  /** Records a Query, which destroys the unnamed statement. */
-  queried(): void {
+  /** Records a Query or a failed Parse, which destroys the client's unnamed statement. The backend may still have it. */
+  dropUnnamed(): void {
     this.unnamedLive = false
     this.deferredParse = undefined
     this.#statements.delete('')

@@ -152,9 +152,11 @@ class BatchRequest extends Execution {
     }
   }
 
-  /** Forgets named statements that the batch has prepared, and returns the messages that close them. */
+  /** Forgets statements that the batch has prepared, and returns the messages that close the named ones. */
   closeStatements(which: 'all' | 'unacknowledged'): Buffer[] | undefined {
     if (this.#parsed.size === 0) return undefined
+    if (which === 'unacknowledged' && this.#parsed.get('') === false) this.core.names.dropUnnamed()
+    this.#parsed.delete('')
     const names = [...this.#parsed.keys()].filter((name) => which === 'all' || !this.#parsed.get(name))
     this.#parsed.clear()
     for (const name of names) this.core.names.forget(name)
@@ -261,13 +263,20 @@ class BatchRequest extends Execution {
     return undefined
   }
 
-  /** Ensures that the backend has the client's unnamed statement before the next message. */
+  /** Ensures that the backend has the client's unnamed statement before the next message, or none if the client has none. */
   #useUnnamed(): void {
     const { names } = this.core
     this.#unnamed ??= 'used'
-    if (names.deferredParse === undefined || this.#segment.replacesUnnamed) return
-    names.unnamedLive = true
-    this.#segment.push(names.deferredParse, { kind: 'parse', name: '', statement: names.statement(''), isHidden: true })
+    if (this.#segment.replacesUnnamed) return
+    if (names.deferredParse) {
+      names.unnamedLive = true
+      this.#segment.push(names.deferredParse, {
+        kind: 'parse',
+        name: '',
+        statement: names.statement(''),
+        isHidden: true,
+      })
+    } else if (!names.unnamedLive) this.#segment.push(close('S', ''), { kind: 'close', isHidden: true })
   }
 
   #replaceUnnamed(): void {
@@ -298,10 +307,13 @@ class BatchRequest extends Execution {
     const mayAsk =
       core.state !== 'failed' || core.work.pendingConflict !== undefined || core.request.failure !== undefined
     const refused = mayAsk && classified.kind === 'refused' ? planOf(classified) : undefined
-    if (refused?.kind === 'refuse') return this.#refuseParse(refused.error)
+    if (refused?.kind === 'refuse') return this.#refuseParse(name, refused.error)
     const parsed = (statement: ClassifiedStatement, sent: string): undefined => {
       const kept = withParameterTypes(statement.kind === 'begin' ? { ...statement, text: sent } : statement, types)
-      if (name === '') this.#replaceUnnamed()
+      if (name === '') {
+        this.#replaceUnnamed()
+        this.#parsed.set('', false)
+      }
       core.names.parsing(name, kept, types)
       this.#analyzes(kept)
       const message =
@@ -319,7 +331,7 @@ class BatchRequest extends Execution {
     if (core.state === 'failed') return asWritten(ordinary)
     if (this.#hasUnsentStatements) return Promise.resolve(this.flush()).then((stop) => stop ?? this.#parse(bytes))
     return this.#procedures.instrument(classified).then((instrumented) => {
-      if (instrumented instanceof AllwriteError) return this.#refuseParse(instrumented)
+      if (instrumented instanceof AllwriteError) return this.#refuseParse(name, instrumented)
       if (instrumented === undefined) return asWritten(ordinary)
       return parsed({ ...classified, instrumentedAs: instrumented }, instrumented)
     })
@@ -330,7 +342,10 @@ class BatchRequest extends Execution {
     return this.#segment.runs.some(({ statement }) => statement?.kind !== 'empty')
   }
 
-  async #refuseParse(error: AllwriteError): Promise<RequestResult> {
+  async #refuseParse(name: string, error: AllwriteError): Promise<RequestResult> {
+    const stop = await this.flush()
+    if (stop) return stop
+    if (name === '') this.#parsed.set('', false)
     return (await reportPendingError(this.core, undefined)) ? this.skip() : this.refuse(error)
   }
 

@@ -45,7 +45,10 @@ const keepsSettings = ({ statement }: Plan): boolean =>
 
 const nothing = Buffer.alloc(0)
 
-/** The named statements that a batch has prepared, and whether the client has received each ParseComplete. */
+/**
+ * The statements that a batch has prepared, and whether the client has received each ParseComplete. The unnamed statement has an
+ * entry as soon as its Parse is read, because the agent's own error may answer that Parse.
+ */
 export type ParsedNames = Map<string, boolean>
 
 export class Segment {
@@ -143,6 +146,8 @@ export class Segment {
       if (shown && sent?.ineffective && core.state === 'implicit') core.out.push(noBlockNotice(sent.ineffective))
       // A client's Parse destroys the unnamed statement even if it fails.
       if (sent?.name === '' && !(sent.isHidden && kind === backendType.error)) core.names.deferredParse = undefined
+      // After the server's own error, the backend has the unnamed statement that the client expects.
+      if (shown && kind === backendType.error) this.#parsed.delete('')
       if (sent === undefined || kind === backendType.error) return undefined
       this.#completed(core, sent, shown)
       if (sent.isHidden) return nothing
@@ -150,11 +155,11 @@ export class Segment {
     }
   }
 
-  #completed(core: Core, { name, statement, plan }: Sent, shown: boolean): void {
+  #completed(core: Core, { name, statement, plan, isHidden }: Sent, shown: boolean): void {
     if (plan) recordSuccess(core, plan)
     if (name === undefined) return
     if (statement === undefined) return core.names.forget(name)
     core.names.parsed(name, statement)
-    if (name !== '') this.#parsed.set(name, shown)
+    if (!isHidden) this.#parsed.set(name, shown)
   }
 }

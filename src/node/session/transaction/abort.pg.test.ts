@@ -425,3 +425,32 @@ test('unsupported features are rejected with an error that names them', async ()
     }
   }
 })
+
+test('if the agent itself fails a Query or a Parse, the previous unnamed statement no longer exists', async () => {
+  const [, database] = await cluster.createDatabasePair('unnamed')
+  await using through = await cluster.connectSession(database, new FakeNodeApi())
+  const ask = async (...messages: Buffer[]): Promise<string> => {
+    through.client.send(...messages)
+    return (await through.client.until('Z')).map(show).join('\n')
+  }
+  const [earlier, rejected] = ["update t set v = 'again' where id = 1", "prepare transaction 'x'"]
+  const runAgain = [bindPlain('', ''), execute(''), sync]
+  for (const request of [[query(rejected)], [parse('', rejected), sync], [...run(earlier), ...run(rejected), sync]]) {
+    for (const use of [runAgain, [describeMessage('S', ''), sync]]) {
+      await ask(...run(earlier), sync)
+      assert.match(await ask(...request), /^E C0A000/m)
+      assert.match(await ask(...use), /^E C26000/)
+    }
+  }
+  // After an error, the server skips the Parse.
+  for (const skipped of ['select 1', rejected]) {
+    await ask(...run(earlier), sync)
+    assert.match(await ask(execute('missing'), ...run(skipped), sync), /^E C34000/)
+    assert.match(await ask(...runAgain), /UPDATE 1/)
+  }
+  await ask(parse('undo', 'rollback'), ...run('begin'), ...run(earlier), sync)
+  await through.participant.abort(conflict)
+  assert.match(await ask(...run('select 1'), sync), lost)
+  await ask(bindPlain('', 'undo'), execute(''), sync)
+  assert.match(await ask(...runAgain), /^E C26000/)
+})

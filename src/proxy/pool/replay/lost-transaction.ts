@@ -70,6 +70,7 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
   for (const what of changes) session.transaction.changes.add(what)
   // The client asked for a rollback, so its request has succeeded.
   if (rollbackResponse) {
+    if (request.view.isReplacingUnnamed) state.statements.dropUnnamed()
     session.output.push(rollbackResponse)
     return session.finishLost()
   }

@@ -157,7 +157,7 @@ test('if an autocommit statement loses a conflict after its client has a row, it
 /**
  * Kills the node once the client has the responses `seen`, and waits for the pool's recovery, in which `UPDATE t` differs.
  * Returns the types of all later responses, with the status of each ReadyForQuery in lower case.
- * @param running a request that is in flight. The node dies at its statement with `-- dies`, or else before it.
+ * @param running a request that is in flight. The node dies at its statement with `-- dies` or `-- dies after`, or else before it.
  */
 async function afterLoss(before: Buffer[], seen: string, after: Buffer[], running: Buffer[] = []): Promise<string> {
   await using fakes = await fakeCluster(2)
@@ -176,7 +176,8 @@ async function afterLoss(before: Buffer[], seen: string, after: Buffer[], runnin
   socket.on('data', (chunk: Buffer) => scanner.push(chunk)).resume()
   socket.write(Buffer.concat(before))
   await until(() => types === seen)
-  fakes.node(1).script = (text) => (text.endsWith('-- dies') ? 'die' : undefined)
+  fakes.node(1).script = (text) =>
+    text.endsWith('-- dies') ? 'die' : text.endsWith('-- dies after') ? 'die after' : undefined
   socket.write(Buffer.concat(running))
   if (!running.some((message) => message.includes('-- dies'))) fakes.node(1).kill()
   await until(() => pool.failovers.differed + pool.failovers.committed > 0)
@@ -250,6 +251,22 @@ test('Close frees the name of a statement in a lost transaction', async () => {
   const prepare = [parse('s', 'SELECT 1'), sync]
   const after = [close('S', 's'), sync, query('COMMIT'), ...prepare]
   equal(await afterLoss([...prepare, ...inBlock], '1iCtCt', after), '3tEi1i')
+})
+
+test('if the pool answers a Parse or a Query itself, the previous unnamed statement no longer exists', async () => {
+  const before = [parse('undo', 'ROLLBACK'), sync, ...inBlock, ...run('INSERT a'), sync]
+  const undo = [bindPlain('', 'undo'), execute(''), sync]
+  const runAgain = [bindPlain('', ''), execute(''), sync]
+  const after = (next: Buffer[], running?: Buffer[]) => afterLoss(before, '1iCtCt12Ct', [...next, ...runAgain], running)
+  equal(await after([...run('INSERT b'), sync, ...undo]), 'Ee2CiEi')
+  equal(await after([query('INSERT b'), ...undo]), 'Ee2CiEi')
+  equal(await after([query('COMMIT')]), 'EiEi')
+  equal(await after([], [query('COMMIT -- dies')]), 'EiEi')
+  equal(await after([], [query('ROLLBACK -- dies')]), 'CiEi')
+  const committing = [query('BEGIN'), query('INSERT a'), ...run('INSERT b'), sync]
+  equal(await afterLoss(committing, 'CtCt12Ct', runAgain, [query('COMMIT -- dies after')]), 'CiEi')
+  // The error answers the Parse of another statement, so the server would skip the second Parse.
+  equal(await after([parse('s', 'INSERT b'), ...run('INSERT c'), sync, ...undo]), 'Ee2Ci2Ci')
 })
 
 test('ROLLBACK AND CHAIN fails if the modes of its transaction are lost', async () => {

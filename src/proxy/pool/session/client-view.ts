@@ -6,12 +6,12 @@
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { backendType } from '../../../wire/pgwire/frames.ts'
 import { endsWithReady, ProtocolState, type MessageKind } from '../../../wire/pgwire/protocol-state.ts'
-import { kindsOf } from './frames.ts'
+import { kindsOf, replacesUnnamed } from './frames.ts'
 
 const ignore = (): undefined => undefined
 
 export class ClientView {
-  readonly #protocol = new ProtocolState(ignore)
+  readonly #protocol = new ProtocolState<{ readonly kind: MessageKind; readonly replacesUnnamed: boolean }>(ignore)
   /** True if the client has received an error. It cannot handle a second one. */
   hasError = false
   /** True if the client has received a row or a command tag. */
@@ -33,13 +33,18 @@ export class ClientView {
     return this.#protocol.current === undefined && !this.hasError
   }
 
+  /** True if the next response belongs to a message that destroys the unnamed statement. */
+  get isReplacingUnnamed(): boolean {
+    return this.#protocol.current?.replacesUnnamed === true
+  }
+
   /** The messages that wait for their responses. */
   get outstanding(): MessageKind[] {
     return this.#protocol.outstanding.map(({ kind }) => kind)
   }
 
   sent(frame: ClientFrame): this {
-    for (const kind of kindsOf(frame)) this.#protocol.send({ kind })
+    for (const kind of kindsOf(frame)) this.#protocol.send({ kind, replacesUnnamed: replacesUnnamed(frame) })
     return this
   }
 

@@ -27,6 +27,10 @@ export const frontend = {
 /** Returns the type of an item's last message. */
 export const lastTypeOf = ({ type, isCall }: ClientFrame): number => (isCall ? frontend.sync : type)
 
+/** Returns true for a Query, and for a Parse of the unnamed statement. Both destroy that statement, even if they fail. */
+export const replacesUnnamed = ({ type, bytes }: ClientFrame): boolean =>
+  type === frontend.query || (type === frontend.parse && bytes[5] === 0)
+
 /** Returns true for a message of COPY … FROM STDIN. */
 export const isCopy = (type: number): boolean =>
   type === frontend.copyData || type === frontend.copyDone || type === frontend.copyFail

@@ -541,6 +541,7 @@ export class PooledSession implements Borrower {
     if (error && request) this.respondWithError(error, Status.idle, request.view)
     else {
       this.status = Status.idle
+      if (request?.view.isReplacingUnnamed) this.state.statements.dropUnnamed()
       if (!request?.view.isAnswered) this.output.push(readyFrame(this.status))
       this.closeTransaction()
     }
@@ -550,6 +551,7 @@ export class PooledSession implements Borrower {
 
   /** Sends an error from the pool, unless the request has one. */
   sendError(error: AllwriteError, view = this.transaction.request?.view): void {
+    if (view?.isReplacingUnnamed) this.state.statements.dropUnnamed()
     if (view?.hasError) return
     view?.received(backendType.error)
     this.output.push(errorFrame(error, 'ERROR'))

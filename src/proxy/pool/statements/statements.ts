@@ -71,6 +71,12 @@ export class SessionStatements {
     assign(this.#current, name, statement)
   }
 
+  /** Destroys the unnamed statement for a message that the pool has answered, also if a replay has not caught up. */
+  dropUnnamed(): void {
+    this.set('', undefined)
+    this.#known?.set('', undefined)
+  }
+
   deallocateAll(): void {
     for (const name of this.#current.keys()) if (name !== '') this.set(name, undefined)
   }
