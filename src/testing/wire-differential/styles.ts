@@ -46,6 +46,8 @@ export const styles: Readonly<Record<string, (driver: Driver) => Dialogue<unknow
       if ((yield* driver.send([['P', '', increment], ...run, sync])).some(isError)) return
     const between = pick<Message[]>([], [['D', 'S', '']], [['C', 'S', '']], [['P', '', 'selec']], [query(driver.sql())])
     yield* driver.send([...between, sync])
+    // After an error, the server skips the Parse.
+    if (driver.random.chance(0.3)) yield* driver.send([['D', 'P', 'missing'], ...execution('select 2'), sync])
     yield* driver.send([...run, ...(driver.random.chance(0.5) ? driver.call() : []), sync])
   },
   // JDBC, pgx and Npgsql

@@ -101,7 +101,8 @@ export class SessionBatching {
     for (let i = 0; i < member.more; i++) this.#core.input.take()
     if (member.parses) {
       const { sql, statement, types, inferredTypes = types } = member
-      this.#core.names.deferParse(parse('', sql.toString('latin1'), inferredTypes, 'latin1'), statement, types)
+      const message = parse('', sql.toString('latin1'), inferredTypes, 'latin1')
+      this.#core.names.deferUnnamed({ statement, message, types })
     }
     return true
   }
@@ -138,7 +139,7 @@ export class SessionBatching {
     recordStatement(core, member.statement)
     if (member.preparedAs !== undefined) {
       // The backend's unnamed statement may be older than the client's.
-      if (member.preparedAs === '' && core.names.deferredParse) return false
+      if (member.preparedAs === '' && core.names.isUnnamedDeferred) return false
       member.description =
         core.names.description(member.preparedAs) ?? (await describePrepared(core, member.preparedAs))
       if (member.description === undefined) return false

@@ -26,6 +26,7 @@ import { firstResult } from '../../util/hooks.ts'
 import { type RoundTripListener, type RoundTripOptions, type RoundTripResult } from '../backend/channel.ts'
 import { isCertainlySingleStatement } from '../backend/single-statement.ts'
 import type { Core } from '../core.ts'
+import type { UnnamedStatement } from './names.ts'
 import { recordEffects } from '../transaction/effects.ts'
 import { runRequest } from '../transaction/retry.ts'
 import { TransactionAborted } from '../transaction/state.ts'
@@ -150,7 +151,7 @@ export class FastPath implements RoundTripListener {
    * Sends the request if the bytes from `from` on are calls of eligible statements, and a Sync.
    * @param parsed the unnamed statement, if the bytes before `from` parse it
    */
-  #sendCalls(request: Buffer, from: number, parsed?: Parsed): boolean {
+  #sendCalls(request: Buffer, from: number, parsed?: UnnamedStatement): boolean {
     const core = this.#core
     const plans: Plan[] = []
     let name = ''
@@ -158,19 +159,19 @@ export class FastPath implements RoundTripListener {
       const end = callEnd(request, at)
       if (end === 0) return false
       name = calledName(request, at)
-      if (name === '' && !parsed && core.names.deferredParse) return false
+      if (name === '' && !parsed && core.names.isUnnamedDeferred) return false
       const plan = this.#planOf(parsed && name === '' ? parsed.statement : core.names.statement(name))
       if (plan === undefined) return false
       plans.push(plan)
       at = end
     }
     if (parsed) {
+      core.names.forget('')
       core.names.parsing('', parsed.statement, parsed.types)
-      core.names.deferredParse = undefined
     }
     // In a transaction block, the portal survives the Sync.
     if (core.state === 'explicit') core.names.bind('', core.names.statement(name))
-    this.#send(request, plans, parsed ? this.#optionsForParse(parsed.statement) : this.#options)
+    this.#send(request, plans, parsed ? this.#optionsForParse(parsed) : this.#options)
     return true
   }
 
@@ -181,14 +182,14 @@ export class FastPath implements RoundTripListener {
     if (end === 0 || request[5] !== 0 || sqlEnd < 0 || sqlEnd >= end || callEnd(request, end) === 0) return false
     const { text, statement } = this.#classify(request.subarray(6, sqlEnd))
     if (statement === undefined || !this.#planOf(statement) || sentText(statement, text, false) !== text) return false
-    const types = request.subarray(sqlEnd + 1, end)
-    return this.#sendCalls(request, end, { statement: withParameterTypes(statement, types), types })
+    const [message, types] = [request.subarray(0, end), request.subarray(sqlEnd + 1, end)]
+    return this.#sendCalls(request, end, { statement: withParameterTypes(statement, types), message, types })
   }
 
-  #optionsForParse(statement: ClassifiedStatement): RoundTripOptions {
+  #optionsForParse(unnamed: UnnamedStatement): RoundTripOptions {
     const { names } = this.#core
-    const track = (kind: number): undefined => {
-      if (kind === backendType.parseComplete) names.parsed('', statement)
+    const track = (kind: number, shown: boolean): undefined => {
+      if (shown && kind === backendType.parseComplete) names.parsedUnnamed(unnamed)
     }
     return { ...this.#options, track }
   }
@@ -201,7 +202,7 @@ export class FastPath implements RoundTripListener {
     if (statement === undefined || !isCertainlySingleStatement(request)) return false
     const plan = this.#planOf(statement)
     if (plan === undefined || sentText(statement, text, false) !== text) return false
-    core.names.dropUnnamed()
+    core.names.queried()
     this.#send(request, [plan], this.#options)
     return true
   }
@@ -290,12 +291,6 @@ export class FastPath implements RoundTripListener {
     core.out.push(await withheldError(core, error, errorFrame))
     core.ready()
   }
-}
-
-/** The unnamed statement that a request parses. */
-interface Parsed {
-  readonly statement: ClassifiedStatement
-  readonly types: Buffer
 }
 
 /** The first letters of INSERT, UPDATE and DELETE. */

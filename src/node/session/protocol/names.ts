@@ -58,6 +58,14 @@ export interface StatementDescription {
   readonly columns: string
 }
 
+export interface UnnamedStatement {
+  readonly statement: ClassifiedStatement
+  /** The Parse that creates it on a backend. */
+  readonly message: Buffer
+  /** The parameter types that the client has declared. */
+  readonly types: Buffer
+}
+
 export class StatementNames {
   readonly #statements = new NameMap<ClassifiedStatement>()
   readonly #overlay = new NameMap<ClassifiedStatement>()
@@ -72,10 +80,15 @@ export class StatementNames {
   /** True if the client has bound the unnamed portal in this transaction, even to a statement that is unknown here. */
   hasUnnamedPortal = false
   /**
-   * The Parse of the client's unnamed statement, if only a batch has run it. Parse waits for table locks, so the client's
-   * own backend receives it only when the client uses that statement again.
+   * The unnamed statement that exists according to the responses that the client has received. The backend may have another
+   * one, because the agent answers some messages itself, and discards the responses of an aborted transaction.
    */
-  deferredParse: Buffer | undefined
+  unnamed: UnnamedStatement | undefined
+  /**
+   * True if the backend lacks that statement, for example because only a batch has run it. Parse waits for table locks, so the
+   * client's own backend receives it only when the client uses that statement again.
+   */
+  isUnnamedDeferred = false
 
   /** Records a Parse that is about to be sent. */
   parsing(name: string, statement: ClassifiedStatement, types: Buffer): void {
@@ -87,13 +100,23 @@ export class StatementNames {
     if (name === '') this.unnamedLive = true
   }
 
-  /** Records an unnamed statement for which the client has received a ParseComplete from a batch. */
-  deferParse(message: Buffer, statement: ClassifiedStatement, types: Buffer): void {
-    this.parsing('', statement, types)
-    this.parsed('', statement)
-    this.#overlay.delete('')
+  /** Records that both the client and the backend have this unnamed statement. */
+  parsedUnnamed(unnamed: UnnamedStatement): void {
+    this.parsed('', unnamed.statement)
+    this.unnamed = unnamed
+    this.isUnnamedDeferred = false
+  }
+
+  /** Records the client's unnamed statement, or that it has none, whatever the backend has. */
+  deferUnnamed(unnamed: UnnamedStatement | undefined): void {
+    this.forget('')
+    if (unnamed) {
+      this.parsing('', unnamed.statement, unnamed.types)
+      this.parsedUnnamed(unnamed)
+      this.#overlay.delete('')
+      this.isUnnamedDeferred = true
+    }
     this.unnamedLive = false
-    this.deferredParse = message
   }
 
   /** Records a ParseComplete. */
@@ -103,8 +126,12 @@ export class StatementNames {
     trim(this.#statements, mayBeOpaque)
   }
 
-  /** Forgets a statement, after its CloseComplete. */
+  /** Forgets a statement that the client has closed, or is replacing. */
   forget(name: string): void {
+    if (name === '') {
+      this.unnamed = undefined
+      this.isUnnamedDeferred = false
+    }
     this.#descriptions.delete(name)
     this.#statements.delete(name)
     this.#overlay.delete(name)
@@ -163,11 +190,9 @@ export class StatementNames {
     return this.#portals.get(name)
   }
 
-  /** Records a Query or a failed Parse, which destroys the client's unnamed statement. The backend may still have it. */
-  dropUnnamed(): void {
-    this.unnamedLive = false
-    this.deferredParse = undefined
-    this.#statements.delete('')
+  /** Records a Query, which destroys the unnamed statement. */
+  queried(): void {
+    this.deferUnnamed(undefined)
   }
 
   transactionEnded(): void {

@@ -47,6 +47,7 @@ import { recordPlanningEffects } from '../transaction/effects.ts'
 import { statementOfPortal, withParameterTypes } from './bound-statement.ts'
 import { decodeAndClassify, dependsOnSettings, isEncodable } from './decode-sql.ts'
 import { runRequest, done, type RequestResult } from '../transaction/retry.ts'
+import type { UnnamedStatement } from './names.ts'
 import { Segment, type ParsedNames } from './segment.ts'
 import { errorForClient } from './response-rewriting.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
@@ -89,6 +90,8 @@ class BatchRequest extends Execution {
   #attempts = 0
   /** Whether the batch has first used the unnamed statement of an earlier request, or replaced it. */
   #unnamed: 'used' | 'replaced' | undefined
+  /** The client's unnamed statement before the batch. */
+  readonly #unnamedBefore: UnnamedStatement | undefined
   /** Set if the capture call may have been sent with the last segment. */
   #commit: Commit | undefined
 
@@ -96,6 +99,7 @@ class BatchRequest extends Execution {
     super(core, batch.complete)
     this.#procedures = procedures
     this.#batch = batch
+    this.#unnamedBefore = core.names.unnamed
     this.#reader = new BatchReader(core)
   }
 
@@ -126,6 +130,8 @@ class BatchRequest extends Execution {
     if (this.#attempts > 1) this.#segment = new Segment(this.#parsed)
     this.#sent = false
     this.#reader.start(this.#batch)
+    // A retry discards the responses of the previous attempt.
+    if (core.names.unnamed !== this.#unnamedBefore) core.names.deferUnnamed(this.#unnamedBefore)
     // Prepared statements survive a rollback, so a retry would find their names taken.
     const closing = this.closeStatements('all')
     if (closing) await core.exchange(closing, hiddenRoundTrip)
@@ -152,11 +158,9 @@ class BatchRequest extends Execution {
     }
   }
 
-  /** Forgets statements that the batch has prepared, and returns the messages that close the named ones. */
+  /** Forgets named statements that the batch has prepared, and returns the messages that close them. */
   closeStatements(which: 'all' | 'unacknowledged'): Buffer[] | undefined {
     if (this.#parsed.size === 0) return undefined
-    if (which === 'unacknowledged' && this.#parsed.get('') === false) this.core.names.dropUnnamed()
-    this.#parsed.delete('')
     const names = [...this.#parsed.keys()].filter((name) => which === 'all' || !this.#parsed.get(name))
     this.#parsed.clear()
     for (const name of names) this.core.names.forget(name)
@@ -268,15 +272,11 @@ class BatchRequest extends Execution {
     const { names } = this.core
     this.#unnamed ??= 'used'
     if (this.#segment.replacesUnnamed) return
-    if (names.deferredParse) {
-      names.unnamedLive = true
-      this.#segment.push(names.deferredParse, {
-        kind: 'parse',
-        name: '',
-        statement: names.statement(''),
-        isHidden: true,
-      })
-    } else if (!names.unnamedLive) this.#segment.push(close('S', ''), { kind: 'close', isHidden: true })
+    const { unnamed } = names
+    if (unnamed === undefined) return this.#segment.push(close('S', ''), { kind: 'close', isHidden: true })
+    if (!names.isUnnamedDeferred) return
+    names.unnamedLive = true
+    this.#segment.push(unnamed.message, { kind: 'parse', name: '', unnamed, isHidden: true })
   }
 
   #replaceUnnamed(): void {
@@ -312,13 +312,14 @@ class BatchRequest extends Execution {
       const kept = withParameterTypes(statement.kind === 'begin' ? { ...statement, text: sent } : statement, types)
       if (name === '') {
         this.#replaceUnnamed()
-        this.#parsed.set('', false)
+        this.#segment.beforeUnnamedParse(core)
       }
       core.names.parsing(name, kept, types)
       this.#analyzes(kept)
       const message =
         sent === text ? bytes : parse(name, Buffer.from(sent, core.encoding).toString('latin1'), types, 'latin1')
-      this.#segment.push(message, { kind: 'parse', name, statement: kept })
+      const unnamed = name === '' ? { statement: kept, message, types } : undefined
+      this.#segment.push(message, { kind: 'parse', name, statement: kept, unnamed })
     }
     const asWritten = (statement: ClassifiedStatement) =>
       parsed(
@@ -345,7 +346,7 @@ class BatchRequest extends Execution {
   async #refuseParse(name: string, error: AllwriteError): Promise<RequestResult> {
     const stop = await this.flush()
     if (stop) return stop
-    if (name === '') this.#parsed.set('', false)
+    if (name === '') this.core.names.forget(name)
     return (await reportPendingError(this.core, undefined)) ? this.skip() : this.refuse(error)
   }
 

@@ -9,6 +9,7 @@ import { backendType } from '../../../wire/pgwire/frames.ts'
 import { sync } from '../../../wire/pgwire/messages.ts'
 import { agentStatementMessages } from '../backend/agent-statements.ts'
 import type { Core } from '../core.ts'
+import type { UnnamedStatement } from './names.ts'
 import { recordSuccess } from '../transaction/effects.ts'
 import { originalCompletionOf } from './response-rewriting.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
@@ -24,7 +25,10 @@ interface Sent extends Notices {
   /** The prepared statement that it creates or closes. */
   readonly name?: string | undefined
   readonly statement?: ClassifiedStatement | undefined
+  readonly unnamed?: UnnamedStatement | undefined
   readonly plan?: Plan
+  /** True if the client's next message is a Parse of the unnamed statement. */
+  precedesUnnamed?: boolean
 }
 
 const kinds = { P: 'parse', B: 'bind', D: 'describe', C: 'close', E: 'execute', S: 'sync' } as const
@@ -45,10 +49,7 @@ const keepsSettings = ({ statement }: Plan): boolean =>
 
 const nothing = Buffer.alloc(0)
 
-/**
- * The statements that a batch has prepared, and whether the client has received each ParseComplete. The unnamed statement has an
- * entry as soon as its Parse is read, because the agent's own error may answer that Parse.
- */
+/** The named statements that a batch has prepared, and whether the client has received each ParseComplete. */
 export type ParsedNames = Map<string, boolean>
 
 export class Segment {
@@ -63,6 +64,8 @@ export class Segment {
   mayChangeSettings = false
   /** True if the segment parses or closes the unnamed statement. */
   replacesUnnamed = false
+  /** The last message whose response the client expects. */
+  #lastVisible: Sent | undefined
   #tracking: ReturnType<typeof trackingOf>
   /** The plans that the segment executes. */
   readonly runs: Plan[] = []
@@ -79,6 +82,15 @@ export class Segment {
 
   get empty(): boolean {
     return this.#slices.length === 0
+  }
+
+  /**
+   * Call it before the client's Parse of the unnamed statement. That Parse destroys the previous statement even if it fails, but
+   * not if an earlier message does.
+   */
+  beforeUnnamedParse({ names }: Core): void {
+    if (this.#lastVisible) this.#lastVisible.precedesUnnamed = true
+    else names.forget('')
   }
 
   /** Returns true if the plan needs another round trip, because the server reports the read-only setting only once in each. */
@@ -107,6 +119,7 @@ export class Segment {
     this.knownResponses = undefined
     this.bytes += bytes.length
     this.#protocol.send(sent)
+    if (!sent.isHidden) this.#lastVisible = sent
     this.replacesUnnamed ||= sent.name === ''
     if (sent.kind !== 'describe') this.repeatableBind = undefined
     if (last && last.buffer === bytes.buffer && last.byteOffset + last.length === bytes.byteOffset) {
@@ -144,22 +157,22 @@ export class Segment {
       this.#protocol.receive(kind)
       if (shown && sent?.notice) core.out.push(sent.notice)
       if (shown && sent?.ineffective && core.state === 'implicit') core.out.push(noBlockNotice(sent.ineffective))
-      // A client's Parse destroys the unnamed statement even if it fails.
-      if (sent?.name === '' && !(sent.isHidden && kind === backendType.error)) core.names.deferredParse = undefined
-      // After the server's own error, the backend has the unnamed statement that the client expects.
-      if (shown && kind === backendType.error) this.#parsed.delete('')
+      // The client will not learn that the server has replaced or closed its unnamed statement.
+      if (!shown && sent?.name === '') core.names.deferUnnamed(core.names.unnamed)
       if (sent === undefined || kind === backendType.error) return undefined
-      this.#completed(core, sent, shown)
+      if (shown || sent.name !== '') this.#completed(core, sent, shown)
+      if (shown && sent.precedesUnnamed) core.names.forget('')
       if (sent.isHidden) return nothing
       return sent.plan && kind === backendType.complete ? originalCompletionOf(sent.plan) : undefined
     }
   }
 
-  #completed(core: Core, { name, statement, plan, isHidden }: Sent, shown: boolean): void {
+  #completed(core: Core, { name, statement, unnamed, plan }: Sent, shown: boolean): void {
     if (plan) recordSuccess(core, plan)
     if (name === undefined) return
+    if (unnamed) return core.names.parsedUnnamed(unnamed)
     if (statement === undefined) return core.names.forget(name)
     core.names.parsed(name, statement)
-    if (!isHidden) this.#parsed.set(name, shown)
+    this.#parsed.set(name, shown)
   }
 }

@@ -42,7 +42,7 @@ export async function runSimpleQuery(
   const { text, statements } = decodeAndClassify(core, sql)
   const declined = core.placement.declines(statements)
   if (declined) return decline(core, declined)
-  core.names.dropUnnamed()
+  core.names.queried()
   const [only] = statements
   if (only?.kind === 'write' && only.sharedTargets && statements.length === 1 && (await batching.query(only, sql)))
     return core.ready()

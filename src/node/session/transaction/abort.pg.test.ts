@@ -4,6 +4,7 @@ import { after, before, beforeEach, afterEach, describe, test } from 'node:test'
 import { nodeId, position } from '../../../core/ids.ts'
 import {
   bindPlain,
+  close,
   copyData,
   copyDone,
   describe as describeMessage,
@@ -426,31 +427,75 @@ test('unsupported features are rejected with an error that names them', async ()
   }
 })
 
-test('if the agent itself fails a Query or a Parse, the previous unnamed statement no longer exists', async () => {
-  const [, database] = await cluster.createDatabasePair('unnamed')
-  await using through = await cluster.connectSession(database, new FakeNodeApi())
-  const ask = async (...messages: Buffer[]): Promise<string> => {
-    through.client.send(...messages)
-    return (await through.client.until('Z')).map(show).join('\n')
-  }
+describe('the unnamed statement', () => {
   const [earlier, rejected] = ["update t set v = 'again' where id = 1", "prepare transaction 'x'"]
   const runAgain = [bindPlain('', ''), execute(''), sync]
-  for (const request of [[query(rejected)], [parse('', rejected), sync], [...run(earlier), ...run(rejected), sync]]) {
-    for (const use of [runAgain, [describeMessage('S', ''), sync]]) {
-      await ask(...run(earlier), sync)
-      assert.match(await ask(...request), /^E C0A000/m)
-      assert.match(await ask(...use), /^E C26000/)
+  const undo = [bindPlain('', 'undo'), execute(''), sync]
+  const skippedParse = [execute('missing'), ...run('select 1'), sync]
+  let through: SessionConnection
+  let admin: RawClient
+  let count = 0
+  const response = async (): Promise<string> => (await through.client.until('Z')).map(show).join('\n')
+  const ask = (...messages: Buffer[]): Promise<string> => {
+    through.client.send(...messages)
+    return response()
+  }
+  const abortWhileSleeping = async (...messages: Buffer[]): Promise<string> => {
+    through.client.send(...messages)
+    const isSleeping = `select true from pg_stat_activity where pid = ${through.pid} and wait_event = 'PgSleep'`
+    await eventually('the statement sleeps', () => valueOf(admin, isSleeping))
+    await through.participant.abort(conflict)
+    return response()
+  }
+  beforeEach(async () => {
+    const [, database] = await cluster.createDatabasePair(`unnamed${count++}`)
+    admin = await connectDirectly(cluster.server, database)
+    through = await cluster.connectSession(database, new FakeNodeApi())
+    await ask(parse('undo', 'rollback'), sync)
+  })
+  afterEach(async () => {
+    await through[Symbol.asyncDispose]()
+    await admin.end()
+  })
+
+  test('is destroyed by a Query or Parse that the agent rejects, and no skipped Parse revives it', async () => {
+    for (const request of [[query(rejected)], [parse('', rejected), sync], [...run(earlier), ...run(rejected), sync]]) {
+      for (const use of [runAgain, [describeMessage('S', ''), sync]]) {
+        await ask(...run(earlier), sync)
+        assert.match(await ask(...request), /^E C0A000/m)
+        await ask(...skippedParse)
+        assert.match(await ask(...use), /^E C26000/)
+      }
     }
-  }
-  // After an error, the server skips the Parse.
-  for (const skipped of ['select 1', rejected]) {
-    await ask(...run(earlier), sync)
-    assert.match(await ask(execute('missing'), ...run(skipped), sync), /^E C34000/)
-    assert.match(await ask(...runAgain), /UPDATE 1/)
-  }
-  await ask(parse('undo', 'rollback'), ...run('begin'), ...run(earlier), sync)
-  await through.participant.abort(conflict)
-  assert.match(await ask(...run('select 1'), sync), lost)
-  await ask(bindPlain('', 'undo'), execute(''), sync)
-  assert.match(await ask(...runAgain), /^E C26000/)
+  })
+
+  test('is destroyed by a Parse that receives a conflict', async () => {
+    await ask(...run('begin'), ...run(earlier), sync)
+    await through.participant.abort(conflict)
+    assert.match(await ask(...run('select 1'), sync), lost)
+    await ask(...undo)
+    assert.match(await ask(...runAgain), /^E C26000/)
+    await ask(...run('begin'), ...run(earlier), sync)
+    const isParsed = (await abortWhileSleeping(...run('select pg_sleep(60)'), sync)).startsWith('1')
+    await ask(...undo)
+    assert.match(await ask(describeMessage('S', ''), sync), isParsed ? /pg_sleep/ : /^E C26000/)
+  })
+
+  test('survives a Parse that follows an error', async () => {
+    for (const skipped of ['select 1', rejected]) {
+      await ask(...run(earlier), sync)
+      assert.match(await ask(execute('missing'), ...run(skipped), sync), /^E C34000/)
+      assert.match(await ask(...runAgain), /UPDATE 1/)
+    }
+  })
+
+  test('survives a Parse that follows a conflict, even if the server has run that Parse', async () => {
+    const swallowsCancel = 'do $$ begin perform pg_sleep(60); exception when query_canceled then null; end $$'
+    for (const sleep of ['select pg_sleep(60)', swallowsCancel]) {
+      await ask(close('S', 'sleep'), parse('sleep', sleep), ...run('begin'), ...run(earlier), sync)
+      assert.match(await abortWhileSleeping(bindPlain('', 'sleep'), execute(''), ...run('select 1'), sync), lost)
+      await ask(...undo)
+      assert.match(await ask(...runAgain), /UPDATE 1/)
+    }
+  })
 })
