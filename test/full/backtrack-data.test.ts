@@ -180,6 +180,47 @@ test(
   },
 )
 
+test('a lagging node resolves a table and its partitions after it has caught up', { skip }, async () => {
+  const [writer, lagging] = [clients[0]!, clients[1]!]
+  await writer.query(`
+    create function slow_copy(v int) returns int immutable language plpgsql as $$
+      begin perform pg_catalog.pg_sleep(least(v, 1)); return v; end $$;
+    create table slow (id int primary key, v int);
+    create index on slow (slow_copy(v));
+    insert into slow values (1, 0)`)
+  const [split, addSecond] = [
+    'create table split (id int primary key, v int) partition by list (id)',
+    'create table second partition of split for values in (2)',
+  ]
+  const swap = `alter table split rename to retired; ${split}; ${addSecond}`
+  const cases = [
+    { before: '', ddl: addSecond, values: [0, 0] },
+    { before: addSecond, ddl: 'alter table split detach partition second', values: [0, 1] },
+    { before: '', ddl: swap, values: [1, 0] },
+  ]
+  for (const { before: setUp, ddl, values } of cases) {
+    await writer.query('drop table if exists split, retired, second')
+    await writer.query(`${split}; create table first partition of split for values in (1); ${setUp}`)
+    await assertAllEqual(cluster)
+    await writer.query(`update slow set v = v + 1; ${ddl}`)
+    await writer.query('insert into first values (1, 0); insert into second values (2, 0)')
+    const target = await latest(writer)
+    await writer.query('update first set v = 1; update second set v = 1')
+    await lagging.query(`select * from allwrite.backtrack($1, 'split')`, [target])
+    const { rows } = await lagging.query<{ v: number }>('table first union all table second order by id')
+    assert.deepEqual(
+      rows.map(({ v }) => v),
+      values,
+      ddl,
+    )
+  }
+  // A table that no longer exists must not stand for all tables.
+  const target = await latest(writer)
+  await assert.rejects(writer.query('select allwrite.backtrack($1, 4294967295::regclass)', [target]), { code: '42P01' })
+  await writer.query('drop table slow, split, retired')
+  await assertAllEqual(cluster)
+})
+
 test(
   'a row’s history lists the time, node, role and values of each change, and a preview lists the transactions',
   { skip },

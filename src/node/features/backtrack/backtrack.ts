@@ -59,6 +59,7 @@ export interface BacktracksOptions extends Omit<Scanner, 'journal'> {
 interface Question {
   readonly request: string
   readonly do:
+    | 'catch up'
     | 'reach'
     | 'plan'
     | 'reserve'
@@ -155,6 +156,7 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
 
   const answerOf = async (client: pg.Client, upcall: Question): Promise<object> => {
     if (upcall.do === 'locked') return {}
+    if (upcall.do === 'catch up') return options.catchUp().then(() => ({}))
     if (['transactions', 'reverse', 'check'].includes(upcall.do)) return answerForUndo(client, upcall)
     const known = await readRange()
     if (upcall.do === 'reach') return known

@@ -58,20 +58,37 @@ BEGIN
     IF at > clock_timestamp() THEN
       RAISE EXCEPTION 'time "%" is still in the future today', target USING ERRCODE = '22023', HINT = format('Did you mean "yesterday %s"?', target);
     END IF;
-    RETURN jsonb_build_object('ms', round(extract(epoch FROM at) * 1000));
+    RETURN jsonb_build_object('ms', floor(extract(epoch FROM at) * 1000));
   END IF;
   at := CASE WHEN target ~* '\mago\s*$' THEN clock_timestamp() - regexp_replace(target, '\mago\s*$', '', 'i')::interval ELSE target::timestamptz END;
-  RETURN jsonb_build_object('ms', round(extract(epoch FROM at) * 1000));
+  RETURN jsonb_build_object('ms', floor(extract(epoch FROM at) * 1000));
 END $$;
 REVOKE ALL ON FUNCTION allwrite.past_target(text) FROM PUBLIC;
 
--- Returns a table and its partitions as [schema, name] pairs for the agent. NULL means all tables.
+-- Returns a table, and then its partitions, as [schema, name] pairs for the agent. NULL means all tables.
+-- If this node lags, the name may denote another table or other partitions by now. The function therefore catches up,
+-- and resolves the name again.
 CREATE OR REPLACE FUNCTION allwrite.past_tables(only_table regclass) RETURNS jsonb
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT CASE WHEN only_table IS NOT NULL THEN jsonb_agg(jsonb_build_array(n.nspname, c.relname)) END
-    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-   WHERE c.oid = only_table OR c.oid IN (SELECT p.relid FROM pg_partition_tree(only_table) p)
-$$;
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE named record; shown text := only_table; tables jsonb;
+BEGIN
+  IF only_table IS NULL THEN RETURN NULL; END IF;
+  SELECT n.nspname, c.relname INTO named
+    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = only_table;
+  PERFORM allwrite.ask_past('{"do": "catch up"}');
+  -- Unlike a query, to_regclass() and pg_partition_tree() could use outdated cache entries.
+  WITH RECURSIVE tree AS (
+    SELECT c.oid, c.relnamespace, c.relname, 0 AS level FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+     WHERE n.nspname = named.nspname AND c.relname = named.relname
+    UNION ALL
+    SELECT c.oid, c.relnamespace, c.relname, t.level + 1
+      FROM tree t JOIN pg_inherits i ON i.inhparent = t.oid AND NOT i.inhdetachpending
+      JOIN pg_class c ON c.oid = i.inhrelid AND c.relispartition)
+  SELECT jsonb_agg(jsonb_build_array(n.nspname, t.relname) ORDER BY t.level, t.oid) INTO tables
+    FROM tree t JOIN pg_namespace n ON n.oid = t.relnamespace;
+  IF tables IS NULL THEN RAISE EXCEPTION 'relation "%" does not exist', shown USING ERRCODE = '42P01'; END IF;
+  RETURN tables;
+END $$;
 REVOKE ALL ON FUNCTION allwrite.past_tables(regclass) FROM PUBLIC;
 
 CREATE OR REPLACE FUNCTION allwrite.backtrack_reach(OUT earliest_position bigint, OUT earliest_time timestamptz, OUT latest_position bigint)
@@ -151,10 +168,13 @@ CREATE OR REPLACE FUNCTION allwrite.history(of_table regclass, VARIADIC key text
 RETURNS TABLE ("position" bigint, "time" timestamptz, node text, role text, what text, before jsonb, after jsonb)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
+  tables jsonb := allwrite.past_tables(of_table);
   -- A partitioned table can leave the primary key to its partitions.
-  keyed regclass := (SELECT k.conrelid FROM pg_constraint k
-                      WHERE k.contype = 'p' AND (k.conrelid = of_table OR k.conrelid IN (SELECT p.relid FROM pg_partition_tree(of_table) p))
-                      ORDER BY k.conrelid <> of_table, k.conrelid LIMIT 1);
+  keyed regclass := (SELECT k.conrelid FROM jsonb_array_elements(tables) WITH ORDINALITY t (name, number)
+                       JOIN pg_namespace n ON n.nspname = t.name->>0
+                       JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = t.name->>1
+                       JOIN pg_constraint k ON k.contype = 'p' AND k.conrelid = c.oid
+                      ORDER BY t.number LIMIT 1);
   width bigint := (SELECT count(*) FROM allwrite.past_key(keyed));
   part record; statement text; exact text; wanted text[] := '{}'; columns jsonb := '[]'; has_one_text boolean := true; question jsonb; answer jsonb;
 BEGIN
@@ -170,7 +190,7 @@ BEGIN
     columns := columns || jsonb_build_object('name', part.name, 'text', CASE WHEN part.has_one_text THEN exact END);
     has_one_text := has_one_text AND part.has_one_text;
   END LOOP;
-  question := jsonb_build_object('tables', allwrite.past_tables(of_table), 'key', columns);
+  question := jsonb_build_object('tables', tables, 'key', columns);
   answer := allwrite.ask_past(question || jsonb_build_object('do', 'history', 'spellings',
     CASE WHEN has_one_text THEN jsonb_build_array(wanted)
          ELSE allwrite.equal_keys(keyed, (allwrite.ask_past(question || '{"do": "keys"}')->>'request')::uuid, wanted) END));
