@@ -110,6 +110,15 @@ for (const [place, url, kind, statementsOf] of cases) {
   })
 }
 
+const describeUnnamed = (client: pg.Client): Promise<void> =>
+  new Promise((resolve, reject) => {
+    const submit = (connection: pg.Connection): void => {
+      connection.describe({ type: 'S' }, false)
+      connection.sync()
+    }
+    client.query({ submit, handleError: reject, handleReadyForQuery: () => resolve() })
+  })
+
 test(
   'a cancel affects only its own statement in a batch of statements that share a transaction',
   { skip },
@@ -127,11 +136,15 @@ test(
             while (performance.now() < untilMs)
               await runFor(Math.random() * 20).then(() => (isCancelled ? cancel(client) : undefined))
           })()
-          let count = 0
+          let [count, isParsed] = [0, false]
+          client.connection.on('parseComplete', () => (isParsed = true))
           while (performance.now() < untilMs) {
+            isParsed = false
             const outcome = await outcomeOf(client.query('update counter set n = n + 1 where id = $1', [id]))
             if (outcome === 'ok') count += 1
             else assert.equal(outcome, isCancelled ? '57014' : 'ok')
+            // If the error has answered the Parse, its statement does not exist.
+            if (!isParsed) assert.match(await outcomeOf(describeUnnamed(client)), /^(26000|57014)$/)
           }
           await cancels
           return count

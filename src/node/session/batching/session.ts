@@ -82,7 +82,8 @@ export class SessionBatching {
    * ReadyForQuery.
    */
   async query(statement: WriteStatement, sql: Buffer): Promise<boolean> {
-    return this.#mayBatch(statement) && this.#join(batchedStatementFromQuery(this.#core, statement, sql))
+    if (!this.#mayBatch(statement)) return false
+    return (await this.#join(batchedStatementFromQuery(this.#core, statement, sql))) !== 'alone'
   }
 
   /**
@@ -94,7 +95,8 @@ export class SessionBatching {
     const member = batchedStatementFromExtended(this.#core, first)
     // A deferred Parse could run under other settings.
     if (member?.parses && !this.#forwarded && dependsOnSettings(member.sql)) return false
-    if (member === undefined || !this.#mayBatch(member.statement) || !(await this.#join(member))) {
+    const result = member && this.#mayBatch(member.statement) ? await this.#join(member) : 'alone'
+    if (member === undefined || result === 'alone') {
       if (this.#forwarded) this.#core.request.failure = runsAlone()
       return false
     }
@@ -102,7 +104,7 @@ export class SessionBatching {
     if (member.parses) {
       const { sql, statement, types, inferredTypes = types } = member
       const message = parse('', sql.toString('latin1'), inferredTypes, 'latin1')
-      this.#core.names.deferUnnamed({ statement, message, types })
+      this.#core.names.deferUnnamed(result === 'answered' ? { statement, message, types } : undefined)
     }
     return true
   }
@@ -134,32 +136,32 @@ export class SessionBatching {
     return now.kind === 'write' ? now.sharedTargets : undefined
   }
 
-  async #join(member: BatchedStatement): Promise<boolean> {
+  async #join(member: BatchedStatement): Promise<BatchedResult> {
     const core = this.#core
     recordStatement(core, member.statement)
     if (member.preparedAs !== undefined) {
       // The backend's unnamed statement may be older than the client's.
-      if (member.preparedAs === '' && core.names.isUnnamedDeferred) return false
+      if (member.preparedAs === '' && core.names.isUnnamedDeferred) return 'alone'
       member.description =
         core.names.description(member.preparedAs) ?? (await describePrepared(core, member.preparedAs))
-      if (member.description === undefined) return false
+      if (member.description === undefined) return 'alone'
     }
     if (core.settings.current === undefined) await core.settings.refresh()
     const settings = core.settings.current
-    if (settings === undefined || this.#batching === undefined) return false
+    if (settings === undefined || this.#batching === undefined) return 'alone'
     // A batched statement must not wake its own backend.
     core.idleTimeouts.resume()
     const result = (await this.#forward(member, settings)) ?? (await this.#batching.batchQueues.join(member, settings))
     if (result === 'alone') {
       core.idleTimeouts.suspend()
-      return false
+      return 'alone'
     }
     if (result === 'answered') member.sendResponse()
     else {
       core.assertAlive()
       core.out.push(errorFrame(cancelledError()))
     }
-    return true
+    return result
   }
 
   /** Forwards the statement if its affinity node is another node. Returns undefined if it must run on this node. */
