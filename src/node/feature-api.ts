@@ -78,9 +78,10 @@ export { hashText, packedHash, tableName } from './apply/table-set.ts'
 export { createAdvisoryCodec, type WithoutDatabase } from './order/advisory-messages.ts'
 export type { CertifiedEntry } from './order/certification-loop.ts'
 export {
-  findNextTimestampedRecord,
   readCommittedChanges,
+  readEntryTimes,
   type ChangeVisitor,
+  type EntryTime,
   type HistoryReader,
   type JournaledChange,
   type TimeReader,

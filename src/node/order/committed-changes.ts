@@ -190,24 +190,24 @@ export const readCommittedChanges = async (
 /** A reader of record timestamps, across all databases. */
 export type TimeReader = Omit<HistoryReader, 'database'>
 
-/** Returns the first record between `from` and `to` that has an author and timestamp. */
-export const findNextTimestampedRecord = async (
-  reader: TimeReader,
-  from: Position,
-  to: Position,
-): Promise<{ readonly position: Position; readonly author: Author } | undefined> => {
-  if (from > to) return undefined
+export interface EntryTime {
+  readonly position: Position
+  /** The latest timestamp of the entry's records, as Unix time in ms. The entry was appended after it. */
+  readonly ms: number
+}
+
+/** Yields the entries between `from` and `to` that have a record with a timestamp. */
+export async function* readEntryTimes(reader: TimeReader, from: Position, to: Position): AsyncGenerator<EntryTime> {
+  if (from > to) return
   for await (const batch of reader.journal.read(from, { to, signal: reader.signal })) {
     for (const { id, position, payload } of batch) {
       const entry = decodeEntry(id, payload)
       if (entry.kind !== 'group') continue
-      for (const { changes } of entry.records) {
-        const author = await authorOf(reader, entry, changes)
-        if (author !== undefined) return { position, author }
-      }
+      let ms = -Infinity
+      for (const { changes } of entry.records) ms = Math.max(ms, (await authorOf(reader, entry, changes))?.ms ?? ms)
+      if (ms > -Infinity) yield { position, ms }
     }
   }
-  return undefined
 }
 
 const authorOf = async (

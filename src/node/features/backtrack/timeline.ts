@@ -2,11 +2,14 @@
  * Determines the range of positions that a backtrack can target, and maps a timestamp to a position. Each record has a
  * timestamp from its origin node's clock, so the mapping is only as accurate as the nodes' clocks agree.
  *
+ * A record gets its timestamp before it is appended, so a faster commit can overtake it. The first entry with a timestamp after
+ * the target, and all that follow it, were therefore committed after the target.
+ *
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import { position as toPosition, type Position } from '../../../core/ids.ts'
-import { findNextTimestampedRecord, type TimeReader } from '../../feature-api.ts'
+import { readEntryTimes, type EntryTime, type TimeReader } from '../../feature-api.ts'
 
 /** The target of a backtrack. */
 export type Target =
@@ -26,6 +29,17 @@ export interface BacktrackRange {
 
 export const timeText = (ms: number): string => new Date(ms).toISOString()
 
+/** The limits for the entries that one entry can overtake: their number, and their age in ms. */
+const overtakenMax = 1_000
+const overtakenMsMax = 3_600_000
+/** The number of positions in one step of a backward search. */
+const pageLength = 256
+
+const nextEntryTime = async (reader: TimeReader, from: number, to: number): Promise<EntryTime | undefined> => {
+  for await (const entry of readEntryTimes(reader, toPosition(from), toPosition(to))) return entry
+  return undefined
+}
+
 /**
  * Finds the earliest backtrack point.
  *
@@ -37,10 +51,10 @@ export const findBacktrackRange = async (
   reader: TimeReader,
   { since, first, applied }: { readonly since: Position; readonly first: Position; readonly applied: Position },
 ): Promise<BacktrackRange | undefined> => {
-  const authored = await findNextTimestampedRecord(reader, toPosition(Math.max(since + 1, first)), applied)
+  const authored = await nextEntryTime(reader, Math.max(since + 1, first), applied)
   if (authored === undefined) return undefined
   const because = first > since + 1 ? 'journal' : 'window'
-  return { earliest: toPosition(authored.position - 1), ms: authored.author.ms, because, latest: applied }
+  return { earliest: toPosition(authored.position - 1), ms: authored.ms, because, latest: applied }
 }
 
 export const beyond = (what: string, { earliest, ms, because }: BacktrackRange): AllwriteError =>
@@ -74,14 +88,29 @@ export const resolveBacktrackTarget = async (
     })
   }
   if (target.ms < range.ms) throw beyond(timeText(target.ms), range)
-  // Binary search. Of the records examined, those before `from` are not later than the target, and those from `to` on
+  // Binary search. Of the entries examined, those before `from` are not later than the target, and those from `to` on
   // are later.
   let [from, to]: [number, number] = [range.earliest + 1, range.latest + 1]
   while (from < to) {
     const middle = Math.floor((from + to) / 2)
-    const next = await findNextTimestampedRecord(reader, toPosition(middle), toPosition(to - 1))
-    if (next === undefined || next.author.ms > target.ms) to = middle
+    const next = await nextEntryTime(reader, middle, to - 1)
+    if (next === undefined || next.ms > target.ms) to = middle
     else from = next.position + 1
   }
-  return toPosition(from - 1)
+  return beforeOvertakers(reader, target.ms, range.earliest, from - 1)
+}
+
+/** Searches backward from `last` for entries that are later than `ms`, and returns the position before the first of them. */
+async function beforeOvertakers(reader: TimeReader, ms: number, earliest: Position, last: number): Promise<Position> {
+  let [found, overtaken] = [last, 0]
+  for (let to = last; to > earliest; to -= pageLength) {
+    const page: EntryTime[] = []
+    const from = toPosition(Math.max(earliest, to - pageLength) + 1)
+    for await (const entry of readEntryTimes(reader, from, toPosition(to))) page.push(entry)
+    for (const entry of page.toReversed()) {
+      if (entry.ms > ms) [found, overtaken] = [entry.position - 1, 0]
+      else if (++overtaken > overtakenMax || entry.ms < ms - overtakenMsMax) return toPosition(found)
+    }
+  }
+  return toPosition(found)
 }
