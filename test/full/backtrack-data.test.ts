@@ -214,11 +214,80 @@ test('a lagging node resolves a table and its partitions after it has caught up'
       ddl,
     )
   }
+  await writer.query('create schema earlier')
+  await assertAllEqual(cluster)
+  await lagging.query('begin; set local search_path = earlier, public')
+  await writer.query('update slow set v = v + 1; create table earlier.second (id int)')
+  await assert.rejects(lagging.query(`select allwrite.backtrack($1, 'second')`, [await latest(writer)]), {
+    code: '40001',
+  })
+  await lagging.query('rollback')
+  await writer.query('drop schema earlier cascade')
   // A table that no longer exists must not stand for all tables.
   const target = await latest(writer)
   await assert.rejects(writer.query('select allwrite.backtrack($1, 4294967295::regclass)', [target]), { code: '42P01' })
   await writer.query('drop table slow, split, retired')
   await assertAllEqual(cluster)
+})
+
+test(
+  'a backtrack or an undo of one table crosses no DDL, whatever name or root the table had then',
+  { skip },
+  async () => {
+    const client = clients[0]!
+    const attach = (table: string): string => `alter table s.root attach partition s.${table} for values in (1)`
+    const rewrite = (table: string): string => `alter table s.${table} alter v type int using v * 100`
+    const nest = 'alter table s.middle attach partition s.leaf for values in (1)'
+    const detach = (table: string): string => `alter table s.root detach partition s.${table}`
+    const cases: [setUp: string, later: string[], table: string][] = [
+      ['', [rewrite('leaf'), attach('leaf')], 's.root'],
+      ['', [rewrite('leaf'), attach('leaf')], 's.leaf'],
+      [
+        '',
+        ['alter table s.leaf rename to old', 'create table s.leaf (like s.old including all)', attach('leaf')],
+        's.leaf',
+      ],
+      [nest, [rewrite('middle'), attach('middle')], 's.leaf'],
+      [nest, [rewrite('middle'), 'alter table s.middle rename to renamed'], 's.leaf'],
+      [attach('leaf'), [rewrite('root'), detach('leaf')], 's.leaf'],
+      [attach('leaf'), [rewrite('root'), `${detach('leaf')}; alter table s.leaf rename to renamed`], 's.renamed'],
+      [`${nest}; ${attach('middle')}`, [rewrite('root'), detach('middle')], 's.leaf'],
+      ['', ['alter table s.leaf rename to renamed'], 's.renamed'],
+      ['', ['alter schema s rename to renamed'], 'renamed.leaf'],
+      ['', [`alter type s.mood rename value 'old' to 'was'; alter type s.mood rename value 'new' to 'old'`], 's.leaf'],
+    ]
+    for (const [setUp, later, table] of cases) {
+      await client.query(`
+      create schema s;
+      create type s.mood as enum ('old', 'new');
+      create table s.leaf (id int primary key, v int, mood s.mood);
+      create table s.root (like s.leaf including all) partition by list (id);
+      create table s.middle (like s.leaf including all) partition by list (id);
+      insert into s.leaf values (1, 1, 'old');
+      ${setUp}`)
+      const target = await latest(client)
+      await client.query(`update s.leaf set v = 2, mood = 'new'`)
+      const { rows } = await client.query('select id from allwrite.find_transactions(max_count => 1)')
+      for (const sql of later) await client.query(sql)
+      const [rejected, label] = [{ code: '0A000' }, `${later.join('; ')}: ${table}`]
+      await assert.rejects(client.query('select allwrite.backtrack($1, $2)', [target, table]), rejected, label)
+      await assert.rejects(client.query('select allwrite.undo($1, $2)', [rows[0].id, table]), rejected, label)
+      await client.query('drop schema if exists s, renamed cascade')
+    }
+  },
+)
+
+test('a backtrack of a relation whose rows are not in the journal fails', { skip }, async () => {
+  const client = clients[0]!
+  await client.query('create table shown (id int primary key); create view showing as table shown')
+  await client.query('create temp table own (id int)')
+  const target = await latest(client)
+  const backtrack = (table: string) => client.query('select allwrite.backtrack($1, $2)', [target, table])
+  await assert.rejects(backtrack('showing'), { code: '42809' })
+  await assert.rejects(backtrack('own'), { code: '0A000' })
+  await client.query('begin; alter table shown rename to hidden')
+  await assert.rejects(backtrack('hidden'), { code: '0A000' })
+  await client.query('rollback; drop table own; drop table shown cascade')
 })
 
 test(

@@ -106,7 +106,7 @@ export interface SchemaCache {
   /** Returns the tables with this name in any schema. */
   tablesNamed(name: string): readonly Relation[]
   /** Returns the hash of a table's certification key, and all tables that share it as parts of one partitioned table. */
-  familyOf(table: QualifiedName): { readonly hash: Uint8Array; readonly members: readonly QualifiedName[] } | undefined
+  familyOf(table: QualifiedName): { readonly hash: Uint8Array; readonly members: readonly Relation[] } | undefined
   describe(record: WrittenTables, dependencies: Dependencies, keyIndex: number): KeyDescription | undefined
 }
 

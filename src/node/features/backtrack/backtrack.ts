@@ -146,6 +146,9 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
     if (filter !== undefined) return { rows: await listTransactions(options, known, filter, only) }
     const reversal = await readReversal(options, known, transactions, only)
     if (after === undefined) {
+      // The transactions may have changed one of the named tables under another name.
+      if (only && reversal.tables.length < only.length)
+        await rejectLaterDdl(options, { after: reversal.after, to: known.latest, tables: only }, () => undefined)
       await copyIn(client, 'COPY allwrite.row_change FROM STDIN', stageWrites(request, reversal.writes))
       return { after: reversal.after, tables: reversal.tables }
     }

@@ -4,7 +4,7 @@
  * @module
  */
 import type { Statement } from '../../../core/writeset.ts'
-import { list, names, parseJournaled, unwrap, type Tree } from '../../feature-api.ts'
+import { list, names, parseJournaled, tree, unwrap, type Tree } from '../../feature-api.ts'
 
 const setOf = (prefix: string, words: string): ReadonlySet<unknown> =>
   new Set(words.split(/\s+/).map((word) => prefix + word))
@@ -51,4 +51,27 @@ export function keepsTables({ text }: Statement): boolean {
   if (type === 'SelectStmt') return crossableCalls.has(calledBy(body))
   const object = type === 'RenameStmt' && body['renameType'] === 'OBJECT_COLUMN' ? 'relationType' : objectFields[type]
   return object === undefined ? crossableCommands.has(type) : crossableObjects.has(body[object])
+}
+
+/** Returns true if DDL changes the names of tables in these schemas, or the text of values, without locking the tables. */
+export function changesText(statement: Statement, schemas: readonly unknown[]): boolean {
+  if (keepsTables(statement)) return false
+  const { type, body = {} } = parseJournaled(statement.text) ?? {}
+  if (type === 'AlterEnumStmt') return body['oldVal'] !== undefined
+  if (type === 'AlterTableStmt') return body['objtype'] === 'OBJECT_TYPE'
+  return (
+    body['renameType'] === 'OBJECT_SCHEMA' && (schemas.includes(body['subname']) || schemas.includes(body['newname']))
+  )
+}
+
+/** Returns true if a statement may detach one of these tables. An unqualified name matches in every schema. */
+export function mayDetach({ text }: Statement, tables: readonly { schema: string; name: string }[]): boolean {
+  const { type, body = {} } = (/detach/i.test(text) ? parseJournaled(text) : undefined) ?? {}
+  if (type !== 'AlterTableStmt') return false
+  return list(body['cmds']).some((one) => {
+    const { subtype, def } = unwrap(one).body
+    if (subtype !== 'AT_DetachPartition' && subtype !== 'AT_DetachPartitionFinalize') return false
+    const { schemaname, relname } = tree(unwrap(def).body['name'])
+    return tables.some(({ schema, name }) => name === relname && (schemaname ?? schema) === schema)
+  })
 }

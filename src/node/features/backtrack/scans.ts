@@ -6,12 +6,14 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import type { DatabaseId, Position } from '../../../core/ids.ts'
-import { hashBytes, keyBytes, type WritesetRecord } from '../../../core/writeset.ts'
+import { hashBytes, keyBytes, type Statement, type WritesetRecord } from '../../../core/writeset.ts'
 import type { Relation } from '../../../wire/pgoutput/messages.ts'
-import { keepsTables } from './crossable-ddl.ts'
+import { changesText, keepsTables, mayDetach } from './crossable-ddl.ts'
 import { createNetChanges } from './net-changes.ts'
 import {
   hashText,
+  nameHash,
+  packedHash,
   readCommittedChanges,
   tableName,
   type ChangeVisitor,
@@ -35,7 +37,7 @@ export interface Range {
 
 export interface Scanner extends HistoryReader {
   readonly database: DatabaseId
-  readonly schema: Pick<SchemaCache, 'keyNamesOf' | 'defersKey' | 'generatedOf' | 'rootOf' | 'tableHash'>
+  readonly schema: Pick<SchemaCache, 'keyNamesOf' | 'defersKey' | 'generatedOf' | 'rootOf' | 'tableHash' | 'familyOf'>
 }
 
 /** The maximum number of rows in one backtrack. Each needs about 300 bytes of memory. */
@@ -60,19 +62,31 @@ const refused = (what: string, { position }: Transaction): AllwriteError =>
     hint: `Backtrack to position ${position} or later. To recover an earlier state, restore a backup into a separate cluster with --before ${position} and copy the table from there.`,
   })
 
-/** Returns a test of whether a record wrote or locked one of these tables. Undefined means all tables. */
-export const concernsTables = ({ schema }: Scanner, tables: Range['tables']): ((record: WritesetRecord) => boolean) => {
-  const hashes = new Set(
-    tables?.flatMap(([namespace, name]) => {
-      const hash = schema.tableHash(`${namespace}.${name}`)
-      return hash === undefined ? [] : hashText(hash)
-    }),
-  )
-  return ({ keys }) => {
-    if (tables === undefined) return true
+/**
+ * Returns a test of whether DDL wrote or locked one of these tables. Undefined means all tables.
+ *
+ * A partition has the certification key of its root. Before an ATTACH, that was the table itself or one of its present ancestors.
+ * Before a DETACH, it was a table that is unrelated now, so that command is recognized by its parse tree.
+ */
+export const concernsTables = (
+  { database, schema: catalog }: Scanner,
+  tables: Range['tables'],
+): ((statement: Statement, record: WritesetRecord) => boolean) => {
+  if (tables === undefined) return () => true
+  const roots = tables.map(([schema, name]) => ({ schema, name }))
+  const seen = new Set<string>()
+  for (const [schema, name] of tables) {
+    if (seen.has(tableName(schema, name))) continue
+    for (const member of catalog.familyOf({ schema, name })?.members ?? []) {
+      seen.add(tableName(member.schema, member.name))
+      if (member.partitioned) roots.push(member)
+    }
+  }
+  const hashes = new Set(roots.map((root) => hashText(packedHash(nameHash(database, 'table', root)))))
+  return (statement, { keys }) => {
     for (let at = 0; at < keys.length; at += keyBytes)
       if (hashes.has(hashText(keys.subarray(at, at + hashBytes)))) return true
-    return false
+    return mayDetach(statement, roots)
   }
 }
 
@@ -81,13 +95,22 @@ const barriers = (
   scanner: Scanner,
   { tables, hasOidColumn }: Range,
 ): Pick<ChangeVisitor, 'truncate' | 'statement' | 'largeObject'> => {
-  const concerns = concernsTables(scanner, tables)
+  const [named] = tables ?? []
+  if (named && scanner.schema.tableHash(named.join('.')) === undefined)
+    throw new AllwriteError(
+      'unsupported',
+      `cannot backtrack table "${named.join('.')}", because it is not in the journal`,
+      {
+        hint: 'The table must not be temporary, and the same transaction must not have created or renamed it.',
+      },
+    )
+  const [concerns, schemas] = [concernsTables(scanner, tables), tables?.map(([schema]) => schema) ?? []]
   return {
     truncate(transaction, relation) {
       throw refused(`TRUNCATE of table "${relation.schema}.${relation.name}"`, transaction)
     },
     statement(transaction, statement, record) {
-      if (concerns(record) && !keepsTables(statement))
+      if (changesText(statement, schemas) || (concerns(statement, record) && !keepsTables(statement)))
         throw refused(`schema change "${cut(statement.text)}"`, transaction)
     },
     // A table's earlier rows cannot refer to an object that was created later.

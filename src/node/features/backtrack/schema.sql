@@ -70,12 +70,20 @@ REVOKE ALL ON FUNCTION allwrite.past_target(text) FROM PUBLIC;
 -- and resolves the name again.
 CREATE OR REPLACE FUNCTION allwrite.past_tables(only_table regclass) RETURNS jsonb
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE named record; shown text := only_table; tables jsonb;
+DECLARE named record; shown text := only_table; schemas oid[]; tables jsonb;
 BEGIN
   IF only_table IS NULL THEN RETURN NULL; END IF;
   SELECT n.nspname, c.relname INTO named
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = only_table;
+  schemas := ARRAY(SELECT c.relnamespace FROM pg_class c WHERE c.relname = named.relname);
   PERFORM allwrite.ask_past('{"do": "catch up"}');
+  -- The caller's search_path may now find another table first.
+  IF EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+              WHERE c.relname = named.relname AND c.relpersistence <> 't' AND n.oid <> ALL (schemas)
+                AND n.nspname <> named.nspname) THEN
+    RAISE EXCEPTION 'could not serialize access due to concurrent schema change' USING ERRCODE = '40001',
+      DETAIL = format('Another relation named "%s" has just appeared.', named.relname), HINT = 'Retry the transaction.';
+  END IF;
   -- Unlike a query, to_regclass() and pg_partition_tree() could use outdated cache entries.
   WITH RECURSIVE tree AS (
     SELECT c.oid, c.relnamespace, c.relname, 0 AS level FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
@@ -90,6 +98,17 @@ BEGIN
   RETURN tables;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.past_tables(regclass) FROM PUBLIC;
+
+-- The same for a backtrack or an undo. For another kind of relation, they would find no changes and report success.
+CREATE OR REPLACE FUNCTION allwrite.tables_to_restore(only_table regclass) RETURNS jsonb
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF (SELECT c.relkind NOT IN ('r', 'p') FROM pg_class c WHERE c.oid = only_table) THEN
+    RAISE EXCEPTION '"%" is not a table', only_table USING ERRCODE = '42809';
+  END IF;
+  RETURN allwrite.past_tables(only_table);
+END $$;
+REVOKE ALL ON FUNCTION allwrite.tables_to_restore(regclass) FROM PUBLIC;
 
 CREATE OR REPLACE FUNCTION allwrite.backtrack_reach(OUT earliest_position bigint, OUT earliest_time timestamptz, OUT latest_position bigint)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -113,7 +132,7 @@ REVOKE ALL ON FUNCTION allwrite.backtrack_position(text) FROM PUBLIC;
 CREATE OR REPLACE FUNCTION allwrite.backtrack_preview(target text, only_table regclass DEFAULT NULL)
 RETURNS TABLE ("position" bigint, "time" timestamptz, node text, role text, table_name text, inserted bigint, updated bigint, deleted bigint)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE answer jsonb := allwrite.ask_past(jsonb_build_object('do', 'preview', 'target', allwrite.past_target(target), 'tables', allwrite.past_tables(only_table)));
+DECLARE answer jsonb := allwrite.ask_past(jsonb_build_object('do', 'preview', 'target', allwrite.past_target(target), 'tables', allwrite.tables_to_restore(only_table)));
 BEGIN
   RETURN QUERY SELECT r."position", to_timestamp(r.ms / 1000), r.node, r.role, format('%I.%I', r.schema, r."table"), r.inserted, r.updated, r.deleted
     FROM jsonb_to_recordset(answer->'rows') AS r ("position" bigint, ms double precision, node text, role text, schema text, "table" text, inserted bigint, updated bigint, deleted bigint);
@@ -277,7 +296,7 @@ REVOKE ALL ON FUNCTION allwrite.past_condition(regclass, jsonb) FROM PUBLIC;
 CREATE OR REPLACE FUNCTION allwrite.backtrack_rows(target text, only_table regclass, rows_max integer, OUT "position" bigint, OUT total bigint, OUT differences jsonb)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp @setExact@ AS $$
 DECLARE
-  answer jsonb := allwrite.ask_past(jsonb_build_object('do', 'rows', 'target', allwrite.past_target(target), 'tables', allwrite.past_tables(only_table), 'rowsMax', rows_max));
+  answer jsonb := allwrite.ask_past(jsonb_build_object('do', 'rows', 'target', allwrite.past_target(target), 'tables', allwrite.tables_to_restore(only_table), 'rowsMax', rows_max));
   difference jsonb; qualified text; statement text; names jsonb; texts text[]; present jsonb;
 BEGIN
   "position" := answer->'position';
@@ -466,6 +485,6 @@ REVOKE ALL ON FUNCTION allwrite.go_back(jsonb, jsonb) FROM PUBLIC;
 CREATE OR REPLACE FUNCTION allwrite.backtrack(target text, only_table regclass DEFAULT NULL) RETURNS TABLE (table_name text, inserted bigint, updated bigint, deleted bigint)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  RETURN QUERY SELECT * FROM allwrite.go_back(allwrite.past_target(target), allwrite.past_tables(only_table));
+  RETURN QUERY SELECT * FROM allwrite.go_back(allwrite.past_target(target), allwrite.tables_to_restore(only_table));
 END $$;
 REVOKE ALL ON FUNCTION allwrite.backtrack(text, regclass) FROM PUBLIC;

@@ -14,8 +14,8 @@ import {
   type ChangeVisitor,
   type Transaction,
 } from '../../../feature-api.ts'
-import { calledBy, keepsTables } from '../crossable-ddl.ts'
-import { concernsTables, cut, wantedOf, type Range, type Scanner, type TableId } from '../scans.ts'
+import { calledBy, changesText, keepsTables } from '../crossable-ddl.ts'
+import { concernsTables, cut, wantedOf, type Range, type Scanner } from '../scans.ts'
 
 /** The forms of ALTER TABLE that keep the rows and columns. An undo checks its rows against the constraints that exist then. */
 const harmlessAlterations: ReadonlySet<unknown> = new Set(
@@ -52,15 +52,6 @@ function keepsRows(statement: Statement): boolean {
   )
 }
 
-/** Returns true if DDL changes the names of these tables, or the text of values, without locking the tables. */
-function changesText(statement: Statement, tables: readonly TableId[]): boolean {
-  if (keepsTables(statement)) return false
-  const { type, body = {} } = parseJournaled(statement.text) ?? {}
-  if (type === 'AlterEnumStmt') return body['oldVal'] !== undefined
-  if (type === 'AlterTableStmt') return body['objtype'] === 'OBJECT_TYPE'
-  return body['renameType'] === 'OBJECT_SCHEMA' && tables.some(([schema]) => schema === body['subname'])
-}
-
 const hint = 'Clone the cluster or restore a backup at a time before the transaction, and copy the rows from there.'
 
 const crossed = (what: string, { position }: Transaction): AllwriteError =>
@@ -86,7 +77,7 @@ export async function rejectLaterDdl(
       { hint },
     )
   }
-  const concerns = concernsTables(scanner, tables)
+  const [concerns, schemas] = [concernsTables(scanner, tables), tables.map(([schema]) => schema)]
   await readCommittedChanges(scanner, after, to, {
     wants: wantedOf(tables),
     change,
@@ -94,7 +85,7 @@ export async function rejectLaterDdl(
       throw crossed(`TRUNCATE of table "${schema}.${name}"`, transaction)
     },
     statement(transaction, statement, record) {
-      if (changesText(statement, tables) || (concerns(record) && !keepsRows(statement)))
+      if (changesText(statement, schemas) || (concerns(statement, record) && !keepsRows(statement)))
         throw crossed(describeDdl(statement), transaction)
     },
     largeObject(transaction, kind) {

@@ -136,7 +136,7 @@ export async function listTransactions(
       countsOf(note(transaction, 'truncate', isWanted(relation)), relation.schema, relation.name).truncated = true
     },
     statement(transaction, statement, record) {
-      const summary = note(transaction, 'ddl', concerns(record))
+      const summary = note(transaction, 'ddl', concerns(statement, record))
       if (statement.role !== agentRole) summary.ddl ??= cut(redactConstants(statement.text))
     },
     largeObject: (transaction) => void note(transaction, 'large object', tables === undefined),

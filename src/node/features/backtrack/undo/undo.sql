@@ -56,7 +56,7 @@ BEGIN
   END LOOP;
   ids := jsonb_build_object('transactions',
     (SELECT jsonb_agg(jsonb_build_object('position', split_part(w, ':', 1)::bigint, 'index', nullif(split_part(w, ':', 2), '')::integer)) FROM unnest(words) w));
-  RETURN allwrite.check_undo(ids || allwrite.ask_past(ids || jsonb_build_object('do', 'reverse', 'tables', allwrite.past_tables(only_table))), '{}');
+  RETURN allwrite.check_undo(ids || allwrite.ask_past(ids || jsonb_build_object('do', 'reverse', 'tables', allwrite.tables_to_restore(only_table))), '{}');
 END $$;
 
 -- Sums up the changes for each table. "rows" has the first max_rows of them, beginning with the conflicts.
