@@ -10,13 +10,13 @@
 import { AllwriteError } from './errors.ts'
 
 /** Each cluster version, by the first release that supports it. */
-export const clusterVersions = { '0.3.0': 3, '0.4.0': 4, '0.5.0': 5 } as const
+export const clusterVersions = { '0.3.0': 3, '0.4.0': 4, '0.5.0': 5, '0.6.0': 6 } as const
 
 /** The version of a cluster that has none recorded. Release 0.3.0 and earlier ones record none. */
 export const oldestClusterVersion = clusterVersions['0.3.0']
 
 /** The version of a new cluster, and the highest that this release supports. */
-export const newestClusterVersion = clusterVersions['0.5.0']
+export const newestClusterVersion = clusterVersions['0.6.0']
 
 /**
  * Rejects a statement or command that would write a format that some machine may not understand.

@@ -34,7 +34,7 @@ test('a git clone is built by npm install and runs', { skip: needsCluster }, () 
     await clone.type('npm pack')
     const project = await terminal(folder, root)
     await project.type('mv allwrite/allwrite-*.tgz .')
-    await project.type('npm install ./allwrite-0.5.0.tgz')
+    await project.type('npm install ./allwrite-0.6.0.tgz')
     assert.match(await project.type('npx allwrite status || true'), /there is no cluster/)
   }),
 )

@@ -23,6 +23,7 @@ const releases = [
   // test/full/rolling-upgrade opens the directories of several machines of these releases.
   { release: '0bab007e', hasBackups: true, hasMachines: false, hasIamRole: true },
   { release: 'f73aaa01', hasBackups: true, hasMachines: false, hasIamRole: true },
+  { release: 'eebf6355', hasBackups: true, hasMachines: false, hasIamRole: true },
 ]
 
 const root = mkdtempSync(join(tmpdir(), 'allwrite-released-'))
@@ -217,7 +218,7 @@ for (const { release, hasBackups, hasMachines, hasIamRole } of releases)
           assert.deepEqual(await ask(first, 1, 'select count(*)::int from sale'), [[3]])
           for (const machine of [first, second])
             await until('the version rises by itself', async () =>
-              /cluster version 5$/m.test(await machine.command(['status'])),
+              /cluster version 6$/m.test(await machine.command(['status'])),
             )
 
           await using far = await startCluster({ nodes: 1, room: 1, joins: first, args: ['--region', 'eu'] })

@@ -5,7 +5,7 @@ export interface Release {
   readonly version: number
 }
 
-export const previous: Release = { commit: 'f73aaa01', release: '0.4.0', version: 4 }
+export const previous: Release = { commit: 'eebf6355', release: '0.5.0', version: 5 }
 
 /** The only such release that knows no cluster version, and whose supervisor cannot hand over to a successor. */
 export const unversioned: Release = { commit: '0bab007e', release: '0.3.0', version: 3 }

@@ -26,7 +26,7 @@ test(
       assert.match(await main.command(['status']), /cluster version 3, held/)
       await main.command(['cluster-version', 'raise'])
       for (const machine of [main, far]) {
-        await until('the version has risen', async () => /cluster version 5$/m.test(await machine.command(['status'])))
+        await until('the version has risen', async () => /cluster version 6$/m.test(await machine.command(['status'])))
         await waitForAllServing(machine)
       }
     } finally {

@@ -21,7 +21,7 @@ import { root, runSuccessfully } from '../../system/installed.ts'
 import { assertVerifies, schema, Workload } from './operations.ts'
 import { unversioned, type Release } from './previous-release.ts'
 
-const next = { release: JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')).version, version: 5 }
+const next = { release: JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')).version, version: 6 }
 
 const startMsMax = 240_000
 
