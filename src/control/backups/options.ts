@@ -11,6 +11,10 @@ import type { Fields } from '../json.ts'
 
 /** Parses `--backup-retain`. A unit is required, because `7` would otherwise keep seven seconds instead of seven days. */
 export function parseRetention(text: string): number {
+  if (/^\s*\d+\s*m\s*$/i.test(text))
+    throw new AllwriteError('configuration', `ambiguous retention period: "${text}"`, {
+      detail: 'For months, use days, such as 90d. For minutes, use "min".',
+    })
   if (/[a-z]/i.test(text)) return parseDuration(text)
   throw new AllwriteError('configuration', `invalid retention period: "${text}"`, {
     detail: 'Expected a number with a unit, such as 7d.',

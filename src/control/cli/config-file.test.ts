@@ -1,10 +1,11 @@
 import { deepEqual, throws } from 'node:assert/strict'
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { homedir, tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { Command } from 'commander'
 import type { UpOptions } from '../config/options.ts'
+import { addOptionChecks } from './option-checks.ts'
 import { readRunOptions } from './run-options.ts'
 import { withUpOptions } from './commands/up.ts'
 
@@ -12,7 +13,7 @@ function read(content: string | Buffer): UpOptions {
   const dir = mkdtempSync(join(tmpdir(), 'allwrite-test-'))
   try {
     writeFileSync(join(dir, 'allwrite.yaml'), content)
-    const command = withUpOptions(new Command('up').exitOverride()).action(() => undefined)
+    const command = addOptionChecks(withUpOptions(new Command('up').exitOverride())).action(() => undefined)
     return readRunOptions(command.parse(['node', 'up', '--config', join(dir, 'allwrite.yaml')]).opts())
   } finally {
     rmSync(dir, { recursive: true })
@@ -42,7 +43,7 @@ test('files that earlier releases accepted keep their meaning, even if they are 
     ['zone: a\n    data: /d\n\tfsync: off', { zone: 'a', dir: '/d', fsync: false }],
     ['data: /d\n  zone:a', { dir: '/d', zone: 'a' }],
     ['listen: ::', { listen: '::' }],
-    ['zone: a\nzone: b', { zone: 'b' }],
+    ['zone: a\nzone: a', { zone: 'a' }],
     ['data: /a: b', { dir: '/a: b' }],
     ['data: *d', { dir: '*d' }],
     ['data: !d', { dir: '!d' }],
@@ -55,10 +56,31 @@ test('an invalid file is rejected with the line', () => {
   const cases = [
     ["zone: a\ndata: '/unterminated", /^line 2: /],
     ['zone: [a, b]', /^line 1: "zone" takes a single value/],
+    ['backup-to: /a\nbackup-to: /b', /^line 2: "backup-to" already has another value/],
+    ['journal-cap: 16', /^line 1: Expected a number with a unit/],
+    ['verify-every: 24', /^line 1: Expected a time of at least 1s with a unit/],
+    ['backup-retain: 6m', /^line 1: For months/],
     ['data: null', /^line 1: "data" has no value/],
     ['fsync: maybe', /^line 1: invalid switch/],
     ['zone: a\n---\nzone: b', /^line 2: .*multiple documents/],
     ['- zone: a', /^line 1: expected "option: value"/],
   ] as const
   for (const [text, detail] of cases) throws(() => read(text), { detail }, text)
+})
+
+test('a repeated list adds to the earlier one', () => {
+  const { endpoints, pool } = read(
+    'pool: replay=off\nendpoint: a=reader@2000\npool:\n  InitQuery: SET work_mem = 64\nendpoint: [b=any@2001]\n',
+  )
+  deepEqual([endpoints.map(({ name }) => name), pool], [['a', 'b'], { replay: false, InitQuery: 'SET work_mem = 64' }])
+})
+
+test('a mistyped URL never becomes a directory, and "~" is the home directory', () => {
+  const mistyped = ['S3://b/x', 's3:/b/x', 's3//b/x', 'gs://b', 'nas:/backups', 'b.s3.amazonaws.com/x', '~bob/x']
+  for (const text of [...mistyped, '“s3://b/x”', 's3://b/x”', '\u200Bs3://b/x', '$HOME/x', 's3://${BUCKET}/x'])
+    throws(() => read(`backup-to: ${text}`), { detail: /^line 1: / }, text)
+  throws(() => read('data: s3://b/x'), { detail: /^line 1: Expected a local path/ })
+  const { dir, backupTo } = read('data: ~/db\nbackup-to: ~/backups')
+  deepEqual([dir, backupTo], [join(homedir(), 'db'), join(homedir(), 'backups')])
+  for (const text of ['s3://b/x', '/mnt/nas:1/x']) deepEqual(read(`backup-to: ${text}`).backupTo, text)
 })

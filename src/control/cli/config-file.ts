@@ -8,6 +8,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import { readOptionFile } from '../config/option-files.ts'
 import { parseSwitch } from '../config/options.ts'
 import { parseConfigEntries, type ConfigValue } from './config-entries.ts'
+import { wordsOf } from './option.ts'
 
 export const withConfigFile = (command: Command, env = 'ALLWRITE_CONFIG'): Command =>
   command
@@ -25,10 +26,11 @@ export const withConfigFile = (command: Command, env = 'ALLWRITE_CONFIG'): Comma
 /** @throws AllwriteError configuration, with one DETAIL line for each invalid line of the file */
 const applyConfig = (command: Command, path: string, text: string): void => {
   const wrong: string[] = []
+  const values = new Map<string, ConfigValue>()
   for (const entry of parseConfigEntries(text)) {
     try {
       if ('error' in entry) throw new AllwriteError('configuration', entry.error)
-      applyOption(command, entry.name, entry.value)
+      applyOption(command, entry.name, entry.value, values)
     } catch (thrown) {
       if (!(thrown instanceof AllwriteError || thrown instanceof InvalidArgumentError)) throw thrown
       wrong.push(`line ${entry.line}: ${thrown.message}`)
@@ -41,9 +43,15 @@ const applyConfig = (command: Command, path: string, text: string): void => {
   })
 }
 
-const applyOption = (command: Command, name: string, value: ConfigValue): void => {
+/** @param values the values of the file's earlier entries, to which this entry is added */
+const applyOption = (command: Command, name: string, given: ConfigValue, values: Map<string, ConfigValue>): void => {
   const option = command.options.find(({ long }) => long === `--${name}`)
   if (option === undefined || name === 'config') throw new AllwriteError('configuration', `unknown option "${name}"`)
+  const earlier = values.get(name)
+  if (earlier !== undefined && !option.variadic && earlier !== given)
+    throw new AllwriteError('configuration', `"${name}" already has another value`)
+  const value = earlier !== undefined && option.variadic ? [...wordsOf(earlier), ...wordsOf(given)] : given
+  values.set(name, value)
   const attribute = option.attributeName()
   if (['cli', 'env'].includes(command.getOptionValueSource(attribute) ?? '')) return
   const parsed = parseValue(option, value)

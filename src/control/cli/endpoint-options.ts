@@ -7,7 +7,7 @@ import { Option } from 'commander'
 import { parseEndpoint, type EndpointSpec } from '../../proxy/endpoint-spec.ts'
 import { validatePoolSettings, type PoolSettings } from '../../proxy/pool/settings.ts'
 import { parseLag, parsePoolSettings, parseReaderStale } from '../config/options.ts'
-import { checkedOption } from './option.ts'
+import { checkedOption, wordsOf } from './option.ts'
 
 /** `--endpoint`, which may be repeated. */
 export const endpointOption = (): Option =>
@@ -50,10 +50,6 @@ export const noPoolOption = (): Option =>
 export function poolOf(value: unknown): Partial<PoolSettings> | undefined {
   return value === false ? undefined : parsePoolSettings(wordsOf(value))
 }
-
-/** Returns the values of a repeatable option. In an environment variable, they are separated by whitespace. */
-const wordsOf = (value: unknown): readonly string[] =>
-  Array.isArray(value) ? value.map(String) : typeof value === 'string' ? value.split(/\s+/) : []
 
 /** @throws AllwriteError configuration */
 export function endpointsOf(value: unknown): readonly EndpointSpec[] {

@@ -25,15 +25,20 @@ export function checkedOption(
 ): Option {
   const option = new Option(flags, description)
   if (env !== undefined) option.env(env)
-  return option.argParser((text: string) => {
+  return option.argParser(asArgumentParser(parse))
+}
+
+/** Turns the errors of `parse` into usage errors. */
+export const asArgumentParser =
+  <T>(parse: (text: string) => T) =>
+  (text: string): T => {
     try {
       return parse(text)
     } catch (thrown) {
       if (thrown instanceof AllwriteError) throw new InvalidArgumentError(thrown.detail ?? thrown.message)
       throw thrown
     }
-  })
-}
+  }
 
 export const threadsOption = (): Option =>
   checkedOption(
@@ -42,6 +47,10 @@ export const threadsOption = (): Option =>
     'ALLWRITE_THREADS',
     parseThreads,
   )
+
+/** Returns the values of a repeatable option. In an environment variable, they are separated by whitespace. */
+export const wordsOf = (value: unknown): readonly string[] =>
+  Array.isArray(value) ? value.map(String) : typeof value === 'string' ? value.split(/\s+/) : []
 
 /** Prints one progress line of a long-running command to stderr. */
 export const printProgress = (text: string): void => void process.stderr.write(`· ${text}\n`)

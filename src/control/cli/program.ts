@@ -22,6 +22,7 @@ import { addKey } from './commands/aws/key.ts'
 import { addKill } from './commands/kill.ts'
 import { addNodeCommand } from './commands/node.ts'
 import { examples } from './option.ts'
+import { addOptionChecks } from './option-checks.ts'
 import { addPause } from './commands/pause.ts'
 import { addProxy } from './commands/proxy.ts'
 import { addPsql } from './commands/psql.ts'
@@ -67,6 +68,7 @@ export async function runCli(argv: readonly string[], programs: Programs): Promi
       ),
     )
   addCommands(program, programs, (code) => (exitCode = code))
+  addOptionChecks(program)
   pointToHelp(program, 'allwrite')
   try {
     await program.parseAsync(withDataAfterCommand(program, argv.slice(2)), { from: 'user' })

@@ -27,10 +27,13 @@ import {
 } from '../config/options.ts'
 import { parseRdsDeclaration } from '../rds/declaration.ts'
 import { readSecretFile } from '../config/option-files.ts'
+import { addStoredOptions, readStoredOptions, selectStoredOptions } from '../config/stored-options.ts'
+import { containsCluster } from '../data-dir/cluster-dir.ts'
+import type { Fields } from '../json.ts'
 import { parseHost } from '../machines/address.ts'
 import { parseRetention, readBackupSchedule, readRestoreOptions, resolveDestination } from '../backups/options.ts'
 import { withConfigFile } from './config-file.ts'
-import { addressOption, checkedOption, dataOption, threadsOption } from './option.ts'
+import { addressOption, checkedOption, dataOption, printProgress, threadsOption, wordsOf } from './option.ts'
 import {
   endpointOption,
   endpointsOf,
@@ -211,6 +214,12 @@ export const withRunOptions = (command: Command): Command =>
         'ALLWRITE_BACKUP_KEY_FILE',
       ),
     )
+    .addOption(
+      new Option(
+        '--forget <option...>',
+        'discard the stored value of an option from an earlier start, such as backup-to or tls-cert, or of all',
+      ).env('ALLWRITE_FORGET'),
+    )
     .addOption(threadsOption())
     .addOption(endpointOption())
     .addOption(readerLagOption())
@@ -236,6 +245,18 @@ export const withRunOptions = (command: Command): Command =>
     .addOption(
       new Option('--json', 'print each cluster event as a JSON object on standard output').env('ALLWRITE_JSON'),
     )
+
+/** Like {@link readRunOptions}, but an omitted option keeps its stored value from the previous start. */
+export function readStartOptions(given: Fields): UpOptions {
+  const dir = typeof given['data'] === 'string' ? given['data'] : defaults.dir
+  const forgotten = wordsOf(given['forget']).flatMap((word) => word.match(/[^,]+/g) ?? [])
+  const { fields, added } = addStoredOptions(given, containsCluster(dir) ? readStoredOptions(dir) : {}, forgotten)
+  if (added.length > 0)
+    printProgress(`keeping --${added.join(', --')} from the previous start; to turn one off, add --forget NAME`)
+  const options = readRunOptions(fields)
+  const { backupTo, backupKeyFile, tlsCert, tlsKey } = options
+  return { ...options, stored: selectStoredOptions({ ...fields, backupTo, backupKeyFile, tlsCert, tlsKey }) }
+}
 
 /** Converts commander's values to `UpOptions`. A string option is a string or absent. The others are already parsed. */
 export function readRunOptions(fields: Readonly<Record<string, unknown>>): UpOptions {

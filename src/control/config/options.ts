@@ -12,6 +12,7 @@ import type { EndpointSpec } from '../../proxy/index.ts'
 import { validatePoolSettings, settingFromText, type PoolSettings } from '../../proxy/pool/settings.ts'
 import { threadsMax } from '../../threads/count.ts'
 import type { RdsDeclaration } from '../rds/declaration.ts'
+import type { StoredOptions } from './stored-options.ts'
 
 /**
  * The validated options of `allwrite up`. If an option is undefined, the stored value applies, or otherwise the
@@ -81,6 +82,8 @@ export interface UpOptions {
   readonly backupSchedule?: Schedule | undefined
   /** The backup from which the cluster starts if no machine has data. */
   readonly restore?: RestoreOptions | undefined
+  /** The options to keep for the next start. */
+  readonly stored?: StoredOptions
   /** Set by `allwrite demo`. The console then shows these figures and allows killing nodes. */
   readonly demo?: () => DemoFigures
 }
@@ -259,7 +262,8 @@ export function parseSize(text: string): number {
   const match = /^(\d+(?:\.\d+)?)\s*([a-z]*)$/i.exec(text.trim())
   const unit = unitBytes[match?.[2]?.toLowerCase() ?? '?']
   const bytes = Math.round(Number(match?.[1]) * (unit ?? Number.NaN))
-  if (Number.isSafeInteger(bytes) && bytes > 0) return bytes
+  // A small number without a unit is meant as megabytes or gigabytes.
+  if (Number.isSafeInteger(bytes) && bytes > (match?.[2] === '' ? 65_535 : 0)) return bytes
   return refuse(`size: "${text}"`, 'a number with a unit, such as 512MiB or 4GiB')
 }
 
@@ -272,8 +276,8 @@ export function parseDuration(text: string): number {
 /** Parses `--verify-every` and `--backup-every`. Returns the interval in ms, or false for `off`. */
 export function parseIntervalOrOff(text: string): number | false {
   if (text === 'off') return false
-  const ms = parseDurationMs(text)
-  return ms >= 1_000 ? ms : refuse(`interval: "${text}"`, 'a time of at least 1s, or off')
+  const ms = /[a-z]/i.test(text) ? parseDurationMs(text) : 0
+  return ms >= 1_000 ? ms : refuse(`interval: "${text}"`, 'a time of at least 1s with a unit, or off')
 }
 
 /**

@@ -6,6 +6,7 @@
 import { createSocket } from 'node:dgram'
 import { lookup } from 'node:dns/promises'
 import { once } from 'node:events'
+import { isIP } from 'node:net'
 import { networkInterfaces, type NetworkInterfaceInfo } from 'node:os'
 import { AllwriteError } from '../../core/errors.ts'
 import type { Address } from '../../link/guest.ts'
@@ -15,12 +16,15 @@ import type { MachineEntry } from './registry.ts'
 /** The address at which other machines reach this one. */
 export type OwnAddress = Pick<MachineEntry, 'host' | 'isDetected'>
 
+/** The resolver reads a name that ends in a number, such as `15441` or `10.0.1`, as an abbreviated IPv4 address. */
+const isHost = (text: string): boolean => isIP(text) > 0 || (/^\w[\w.-]*$/.test(text) && !/(?:^|\.)\d+\.?$/.test(text))
+
 /**
  * Validates a host name or IP address without a port.
  * @throws AllwriteError configuration
  */
 export const parseHost = (text: string): string => {
-  if (/^[\w.-]+$|^[\da-f:.]+$/i.test(text)) return text
+  if (isHost(text)) return text
   throw new AllwriteError('configuration', `invalid machine address: "${text}"`, {
     detail: 'Expected a host name or an IP address, without a port.',
   })
@@ -31,10 +35,9 @@ export const parseHost = (text: string): string => {
  * @throws AllwriteError configuration
  */
 export const parseAddress = (text: string, defaultPort?: number): Address => {
-  const [, host, port = defaultPort] = /^(\[[\da-f:.]+\]|[\w.-]+)(?::(\d+))?$/i.exec(text) ?? []
-  const number = Number(port)
-  if (host !== undefined && number >= 1 && number <= portMax)
-    return { host: host.replaceAll(/[[\]]/g, ''), port: number }
+  const [, name = '', port = defaultPort] = /^(\[[\da-f:.]+\]|[\w.-]+)(?::(\d+))?$/i.exec(text) ?? []
+  const [host, number] = [name.replaceAll(/[[\]]/g, ''), Number(port)]
+  if (isHost(host) && number >= 1 && number <= portMax) return { host, port: number }
   throw new AllwriteError('configuration', `invalid address: "${text}"`, {
     detail: `Expected ${defaultPort === undefined ? '' : 'HOST or '}HOST:PORT.`,
   })

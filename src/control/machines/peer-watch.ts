@@ -32,7 +32,7 @@ const checkEveryMs = 2_000
 /** A bucket bills each request, so only one of this many checks asks it. */
 const checksPerDestinationCheck = 30
 
-const serveAnyway = 'To serve anyway, start without --backup-to and --backup-every.'
+const serveAnyway = 'To serve anyway, start with --forget backup-to, and without the backup options.'
 
 interface Parts {
   readonly options: MachinesOptions

@@ -85,7 +85,8 @@ test('a peer list takes commas, lines, comments and ports, and rejects what is e
   ])
   throws(() => parsePeers(' # nobody', 9), /must have 1 to 64 addresses/)
   throws(() => parsePeers('db1,DB1:9', 9), /db1:9 twice/)
-  throws(() => parsePeers('http://db1', 9), /invalid address/)
+  for (const text of ['http://db1', 'db1 15441', '- db1', '10.0.1'])
+    throws(() => parsePeers(text, 9), /invalid address/, text)
   deepEqual(await findSelf(parsed, 'DB1', 9), parsed[0])
   equal(await findSelf(parsed, 'db2', 9), undefined)
   deepEqual(await findSelf(parsePeers('192.0.2.1, 127.0.0.1:7, 127.0.0.1', 9), undefined, 9), {

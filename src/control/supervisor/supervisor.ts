@@ -37,6 +37,7 @@ import { createOperations } from './operations.ts'
 import type { UpOptions } from '../config/options.ts'
 import { emptyOperatorState, readOperatorState } from '../data-dir/operator-state.ts'
 import { proxyConfig, proxyJson } from '../config/proxy-config.ts'
+import { writeStoredOptions } from '../config/stored-options.ts'
 import { runtimeConfigOf } from '../rds/state.ts'
 import { openRotation } from '../rotation/rotation.ts'
 import { openSocketDir, socketsIn } from '../data-dir/socket-dir.ts'
@@ -321,6 +322,7 @@ async function startLocked(
     await started.serveControl(sockets)
     await started.serveHttp()
     cluster.persist()
+    if (options.stored !== undefined) writeStoredOptions(dir, options.stored)
     await machines.start()
     if (journal.pid === undefined) onProgress('starting the journal')
     await journal.start()

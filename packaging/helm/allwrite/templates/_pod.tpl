@@ -54,6 +54,9 @@ spec:
           value: /var/lib/allwrite/data
         - name: ALLWRITE_LISTEN
           value: 0.0.0.0
+        # The release's values are complete, so an option that they no longer have must not stay in effect.
+        - name: ALLWRITE_FORGET
+          value: all
         - name: ALLWRITE_PEERS_FILE
           value: /run/allwrite/config/peers
         - name: ALLWRITE_SECRET_FILE

@@ -9,7 +9,7 @@ import { nodesMax, parseNodes } from '../../config/options.ts'
 import { parseAddress } from '../../machines/address.ts'
 import type { Programs } from '../../supervisor/supervisor.ts'
 import { checkedOption, examples, printProgress } from '../option.ts'
-import { readRunOptions, withRunOptions } from '../run-options.ts'
+import { readStartOptions, withRunOptions } from '../run-options.ts'
 import { runSupervisor } from './up.ts'
 import { readLaterGeneration } from '../../lineage/stored.ts'
 
@@ -61,7 +61,7 @@ export function addJoin(program: Command, programs: Programs, done: (exitCode: n
 }
 
 async function joinAndRun(address: string, fields: Fields, programs: Programs): Promise<number> {
-  const runOptions = readRunOptions(fields)
+  const runOptions = readStartOptions(fields)
   const { dir, basePort, zone, region, address: host } = runOptions
   const { joinCluster } = await import('../../machines/admission.ts')
   const [token, nodes] = [String(fields['token']), fields['witness'] === true ? 0 : Number(fields['nodes'])]

@@ -10,7 +10,7 @@ import { containsCluster } from '../../data-dir/cluster-dir.ts'
 import { fieldsOf } from '../../json.ts'
 import type { Programs } from '../../supervisor/supervisor.ts'
 import { examples } from '../option.ts'
-import { readRunOptions } from '../run-options.ts'
+import { readStartOptions } from '../run-options.ts'
 import { runSupervisor, withUpOptions } from './up.ts'
 
 export function addNodeCommand(program: Command, programs: Programs, done: (exitCode: number) => void): void {
@@ -21,7 +21,7 @@ export function addNodeCommand(program: Command, programs: Programs, done: (exit
     .addHelpText('after', examples('allwrite node --config /etc/allwrite/allwrite.yaml'))
     .action(async (options: unknown) => {
       const fields = fieldsOf(options)
-      const runOptions = readRunOptions(fields)
+      const runOptions = readStartOptions(fields)
       if (!containsCluster(runOptions.dir)) {
         throw new AllwriteError('configuration', `there is no cluster in "${runOptions.dir}"`, {
           hint: 'Create a cluster with "allwrite up", or join an existing one with "allwrite join".',

@@ -19,7 +19,7 @@ import { stopUnattended } from '../../supervisor/unattended.ts'
 import { claimSuccession, isStartCheck, printStartCheck } from '../../upgrade/successor.ts'
 import { formatCliError, exitCodes } from '../errors.ts'
 import { checkedOption, examples } from '../option.ts'
-import { readRunOptions, withRunOptions } from '../run-options.ts'
+import { readStartOptions, withRunOptions } from '../run-options.ts'
 import { supersededText } from '../../lineage/lineage.ts'
 import { readLaterGeneration } from '../../lineage/stored.ts'
 
@@ -99,7 +99,7 @@ export function addUp(program: Command, programs: Programs, done: (exitCode: num
     )
     .action(async (options: unknown) => {
       const fields = fieldsOf(options)
-      done(await runSupervisor(readRunOptions(fields), fields['json'] === true, programs))
+      done(await runSupervisor(readStartOptions(fields), fields['json'] === true, programs))
     })
 }
 
