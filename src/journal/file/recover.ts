@@ -8,6 +8,10 @@
  * write may reach the disk partially and in any order. Sectors that were not written still contain the preallocated
  * zeros.
  *
+ * A valid record is not necessarily on disk. After a failed sync, Linux keeps the pages in its cache and marks them
+ * clean, so reads return them and later syncs skip them. Recovery therefore writes again every record that is not known
+ * to have been synced.
+ *
  * @module
  */
 import { AllwriteError } from '../../core/errors.ts'
@@ -80,20 +84,20 @@ const refuseDamage = (bytes: Buffer, from: number, dirty: number, position: numb
   }
 }
 
-/**
- * Replays the last segment's records into `admissions` and sets the segment's `last` and `end`. Returns the number of
- * invalid bytes that follow.
- */
-const scan = async (
-  file: DiskFile,
-  segment: Segment,
-  admissions: Admissions,
-  copiedBehind: number,
-): Promise<number> => {
+interface Tail {
+  /** The last valid records, which may exist only in the page cache. */
+  readonly unsynced: Buffer
+  /** The number of invalid bytes after them. */
+  readonly torn: number
+}
+
+/** Replays the last segment's records into `admissions` and sets the segment's `last` and `end`. */
+const scan = async (file: DiskFile, segment: Segment, admissions: Admissions, copiedBehind: number): Promise<Tail> => {
   const dataEnd = await endOfData(file)
   // The last record may end with zeros.
   const bytes = await readBytes(file, 0, Math.min(file.size(), dataEnd + recordBytesMax))
   let at = segment.headerBytes
+  let syncedEnd = at
   for (;;) {
     const position = segment.last + 1
     if (claimedPosition(bytes, at) !== position || !recordIsValid(bytes, at, segment.salt)) break
@@ -103,13 +107,15 @@ const scan = async (
     }
     admissions.accept(id, asPosition(position))
     addIndexPoint(segment, position, at)
+    // A write starts only after the previous one was synced. In a copy, that is known only up to `copiedBehind`.
+    if (recordIndexInWrite(bytes, at) === 0 && position - 1 <= copiedBehind) syncedEnd = at
     segment.last = position
     at = recordEnd(bytes, at) ?? bytes.length
   }
   segment.end = at
   const dirty = Math.max(dataEnd, at)
   if (dirty > at && segment.last < copiedBehind) refuseDamage(bytes, at, dirty, segment.last + 1, segment)
-  return dirty - at
+  return { unsynced: bytes.subarray(syncedEnd, at), torn: dirty - at }
 }
 
 /**
@@ -170,15 +176,16 @@ export const recover = async (
   const last = segments.at(-1)!
   const file = disk.open(newest, 'write')
   try {
-    const torn = await scan(file, last, admissions, copiedBehind)
+    const { unsynced, torn } = await scan(file, last, admissions, copiedBehind)
     if (torn > 0) {
       const why = copiedBehind === Infinity ? 'it was never acknowledged' : 'it will be copied again'
       log('warn', `journal: truncated a torn tail of ${torn} bytes after position ${last.last}: ${why}`)
       file.truncateNow(last.end)
     }
-    // Records that a killed process wrote but did not sync are valid and are about to become visible to readers, so
-    // sync them first.
+    file.writeNow(unsynced, last.end - unsynced.length)
     file.datasyncNow()
+    // The previous process may have ended between renaming this segment and syncing the directory.
+    disk.syncDirectory(directory)
   } catch (error) {
     file.close()
     throw error

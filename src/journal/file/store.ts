@@ -7,8 +7,8 @@
  * 2. Only one group is in flight at a time. An append is admitted only just before it is written, so a rejected append
  *    changes no state.
  * 3. A failed write or sync is fatal, because the disk's contents are then unknown (a second fsync may falsely report
- *    success). The store rejects all later appends and calls `onFatal`. The process must exit; recovery then reads
- *    whatever is on disk.
+ *    success). The store rejects all later appends and calls `onFatal`. The process must exit. Recovery then
+ *    writes the doubtful records again before it serves them.
  *
  * Errors: `journal_full` if there is no space for the next segment (later appends try again), `unavailable` after a
  * fatal error or after closing, and `journal_corrupt` at start-up or during a read. DESIGN.md gives the rationale.
@@ -16,7 +16,7 @@
  * @module
  */
 import { randomBytes } from 'node:crypto'
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import { windowDefault } from '../../core/certifier.ts'
 import { AllwriteError, assert } from '../../core/errors.ts'
 import { position as asPosition } from '../../core/ids.ts'
@@ -213,11 +213,14 @@ export class Store implements Appender, AsyncDisposable {
   }
 
   /**
-   * Flushes written entries to disk; for use if the store is a copy. As with any sync, a failure must be treated as
-   * fatal.
+   * Flushes written entries to disk; for use if the store is a copy.
+   * @throws AllwriteError unavailable if this or any earlier write or sync has failed
    */
   sync(): Promise<void> {
-    const done = this.#synced.then(() => this.#file.datasync())
+    const done = this.#synced.then(async () => {
+      if (this.#fatal === undefined) await this.#file.datasync().catch((error: unknown) => this.#fail(error))
+      if (this.#fatal !== undefined) throw this.#fatal
+    })
     this.#synced = done.catch(() => {})
     return done
   }
@@ -303,10 +306,12 @@ export class Store implements Appender, AsyncDisposable {
     if (this.#requests.length === 0) return
     this.#busy = true
     if (!this.#takesNext()) {
-      void this.#roll().then(
-        () => this.#release(),
-        (error: unknown) => this.#rollFailed(error),
-      )
+      void this.#takeSpare()
+        .then((file) => file && this.#roll(file))
+        .then(
+          () => this.#release(),
+          (error: unknown) => this.#fail(error),
+        )
       return
     }
     const group = this.#admit()
@@ -384,10 +389,20 @@ export class Store implements Appender, AsyncDisposable {
     for (const listener of this.#listeners) listener()
   }
 
-  /** Makes the next segment the active one. */
-  async #roll(): Promise<void> {
-    if (this.#full !== undefined && this.#nowMs() - this.#full.sinceMs < fullRetryMs) throw this.#full.error
-    const file = await this.#spare.take()
+  /** Returns the next segment's file. If there is no space for it, rejects the queued appends and returns undefined. */
+  async #takeSpare(): Promise<DiskFile | undefined> {
+    try {
+      if (this.#full !== undefined && this.#nowMs() - this.#full.sinceMs < fullRetryMs) throw this.#full.error
+      return await this.#spare.take()
+    } catch (error) {
+      if (!isFull(error)) throw error
+      this.#rejectAsFull(error)
+      return undefined
+    }
+  }
+
+  /** Makes the next segment the active one. Any failure is fatal, also ENOSPC, which a sync reports on thin storage. */
+  async #roll(file: DiskFile): Promise<void> {
     if (this.#isCopy) await this.sync()
     const before = this.#active
     const segment = startSegment(this.#disk, this.#directory, file, {
@@ -408,8 +423,7 @@ export class Store implements Appender, AsyncDisposable {
     this.trim()
   }
 
-  #rollFailed(error: unknown): void {
-    if (!isFull(error)) return this.#fail(error)
+  #rejectAsFull(error: unknown): void {
     if (error !== this.#full?.error) {
       this.#log('error', 'journal: no space left for the next segment: appends are rejected until space is freed')
       this.#full = { sinceMs: this.#nowMs(), error }
@@ -428,7 +442,6 @@ export class Store implements Appender, AsyncDisposable {
       if (result.kind === 'repeat') done({ ok: true, position: result.position })
       else done({ ok: false, error: result.kind === 'new' ? full : result.error })
     }
-    this.#release()
   }
 
   /** Deletes the segments that the retention policy no longer requires. */
@@ -458,6 +471,7 @@ export class Store implements Appender, AsyncDisposable {
   }
 
   #fail(thrown: unknown, group?: Group): void {
+    if (this.#fatal !== undefined) return
     const message = 'could not write or sync the journal; its state on disk is unknown'
     this.#fatal = new AllwriteError('unavailable', message, { cause: thrown })
     this.#busy = false
@@ -486,8 +500,11 @@ export class Store implements Appender, AsyncDisposable {
     this.#closing = true
     this.#notify()
     await this.#spare.close()
-    if (this.#isCopy) await this.sync()
-    this.#file.close()
+    try {
+      if (this.#isCopy) await this.sync()
+    } finally {
+      this.#file.close()
+    }
   }
 }
 
@@ -507,6 +524,7 @@ export const openStore = async (options: StoreOptions): Promise<Store> => {
       await fillZeros(recovered.file, Math.max(recovered.file.size(), active.end), segmentBytes)
       return new Store(options, recovered)
     }
+    disk.syncDirectory(dirname(directory))
     const file = await new SpareSegment(disk, directory, segmentBytes).take()
     const {
       beginning: { identity, first, admissions } = {
