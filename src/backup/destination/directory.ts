@@ -23,7 +23,8 @@ export const directoryDestination = (directory: string): Destination => {
   const unfinishedFolder = join(directory, unfinished)
 
   const clearUnfinished = async (): Promise<void> => {
-    await mkdir(unfinishedFolder, { recursive: true, mode: 0o700 })
+    const made = await mkdir(unfinishedFolder, { recursive: true, mode: 0o700 })
+    if (made !== undefined) await syncParents(unfinishedFolder, made)
     for (const { name, ms } of await filesBelow(unfinishedFolder, unfinishedFolder)) {
       if (ms < Date.now() - unfinishedMsMax) await rm(join(unfinishedFolder, name), { force: true })
     }
@@ -31,14 +32,15 @@ export const directoryDestination = (directory: string): Destination => {
   let cleared: Promise<void> | undefined
 
   const write = async (name: string, bytes: Buffer): Promise<void> => {
-    await (cleared ??= clearUnfinished())
+    await (cleared ??= clearUnfinished().catch((error: unknown) => {
+      cleared = undefined
+      throw error
+    }))
     const path = join(directory, name)
-    const made = await mkdir(dirname(path), { recursive: true, mode: 0o700 })
+    await mkdir(dirname(path), { recursive: true, mode: 0o700 })
     await replaceFile(path, bytes, { temporary: join(unfinishedFolder, randomUUID()) })
-    // Each new directory is an entry in its parent, so the parent must be synced too.
-    for (let at = dirname(path); made !== undefined && at.length >= made.length; at = dirname(at)) {
-      await fsyncDirectory(dirname(at))
-    }
+    // A directory that exists may have been created by a write that failed or has not finished.
+    await syncParents(dirname(path), join(directory, name.split('/')[0]!))
   }
 
   const remove = async (names: readonly string[]): Promise<void> => {
@@ -73,6 +75,11 @@ export const directoryDestination = (directory: string): Destination => {
     write: (name, bytes) => withContext('write to', write(name, bytes)),
     remove: (names) => withContext('delete from', remove(names)),
   }
+}
+
+/** Makes the directories from `path` up to its ancestor `top` durable. Each is an entry in its parent. */
+const syncParents = async (path: string, top: string): Promise<void> => {
+  for (let at = path; at.length >= top.length; at = dirname(at)) await fsyncDirectory(dirname(at))
 }
 
 const orAbsent =
