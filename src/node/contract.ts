@@ -52,9 +52,9 @@ export interface Conflict {
 export type Outcome =
   /**
    * Certified, and applied on this node. If `local`, the backend's own COMMIT applied it. Otherwise it was applied from
-   * the journal and its session state is lost.
+   * the journal and its session state is lost. If `isUnjournaled`, it had nothing to replicate.
    */
-  | { readonly kind: 'committed'; readonly position: Position; readonly local: boolean }
+  | { readonly kind: 'committed'; readonly position: Position; readonly local: boolean; readonly isUnjournaled?: true }
   /**
    * Failed certification on all nodes. The backend's transaction is still open unless it was aborted, and the session
    * rolls it back.

@@ -15,6 +15,7 @@
  */
 import { setMaxListeners } from 'node:events'
 import { mkdirSync, readdirSync, rmSync } from 'node:fs'
+import { Agent } from 'node:http'
 import { join } from 'node:path'
 import type { AwsConfig } from '../aws/config.ts'
 import { windowDefault } from '../core/certifier.ts'
@@ -44,6 +45,7 @@ import { createQuarantine } from './join/quarantine.ts'
 import { recordDivergence } from './join/rebuild-limiter.ts'
 import { openDatabases, type Databases } from './database/databases.ts'
 import { createSharedNodeApi, type SharedNodeApi } from './api/node-api.ts'
+import { RequiredPosition } from './api/required-position.ts'
 import type { Inconsistency, NodeLog, NodeStatus } from './status.ts'
 import type { DiagnosticApply } from './order/executor.ts'
 import type { KeyChanges } from './order/key-changes.ts'
@@ -86,6 +88,8 @@ const farBehind = windowDefault
 const catchUpPollMs = 2_000
 /** How long the topology is cached, in ms. It is read from a file, and consulted for every journal entry. */
 const topologyCacheMs = 250
+/** An idle connection to another node is closed after this many ms, before that node closes it. */
+const peerIdleMsMax = 4_000
 
 export interface NodeOptions {
   readonly node: NodeId
@@ -146,6 +150,7 @@ export interface NodeOptions {
 
 export interface RunningNode {
   readonly nodeApi: SharedNodeApi
+  readonly required: RequiredPosition
   readonly server: LocalServer
   readonly databases: Databases
   readonly inspector: Inspector
@@ -204,11 +209,13 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   const slots = createSlotWatch({ query: local.adminQuery, walBytesMax: options.slotWalBytesMax, log: options.log })
   const monitors = started.flatMap(({ monitor }) => monitor?.(services) ?? [])
   const housekeeping = await startNodeHousekeeping(base, slots, monitors)
+  const required = openRequiredPosition(base, services)
   await catchUp(base, lineage)
-  const nodeApi = createNodeApi(base, services, await openProbes(base))
+  const nodeApi = createNodeApi(base, services, required, await openProbes(base))
 
   return {
     nodeApi,
+    required,
     server: local.server,
     databases,
     inspector,
@@ -567,13 +574,32 @@ function openProbes({ options, later, server, fatal }: BaseParts): Promise<Probe
   })
 }
 
-function createNodeApi({ options, numbers }: BaseParts, services: NodeServices, probes: Probes): SharedNodeApi {
+/** Its requests delay commits, so they use open connections, and no overdue request of a feature makes them fail. */
+function openRequiredPosition({ options, numbers }: BaseParts, services: NodeServices): RequiredPosition {
+  let cached: { readonly addresses: readonly NodeAddress[]; readonly topology: Topology<NodeId> } | undefined
+  const addresses = (): readonly NodeAddress[] => {
+    const topology = services.topology()
+    if (cached?.topology !== topology) cached = { addresses: options.addresses(), topology }
+    return cached.addresses
+  }
+  const agent = new Agent({ keepAlive: true, timeout: peerIdleMsMax })
+  const sender = createPeerRequests({ secrets: options.secrets, addresses, after: callLater, agent })
+  return new RequiredPosition({ ...services, numbers, peers: { ...services.peers, send: sender.send.bind(sender) } })
+}
+
+function createNodeApi(
+  { options, numbers }: BaseParts,
+  services: NodeServices,
+  required: RequiredPosition,
+  probes: Probes,
+): SharedNodeApi {
   const { order, topology, serving, closing } = services
   const { journal, isCutOff, onSilent, log } = options
   return createSharedNodeApi({
     numbers,
     order,
     journal,
+    acknowledgedInRegion: () => required.acknowledgedInRegion(),
     isServing: serving,
     topology,
     isCutOff,

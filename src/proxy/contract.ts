@@ -111,8 +111,6 @@ export interface EndpointRoutes {
   listen(listener: (event: RouteEvent) => void): () => void
   /** Calls the listener after each report of the cluster's state, until the returned function is called. */
   onReport(listener: () => void): () => void
-  /** True if this proxy knows of every commit that an endpoint has acknowledged. */
-  readonly isOnlyProxy: boolean
   /** True if this machine is known to be unable to reach the journal. */
   readonly isIsolated: boolean
   /** True during a pause (PAUSE). A client that wants to start a transaction waits for `available`. */

@@ -35,6 +35,16 @@ export const connectTo = async (connectionString: string, database?: string): Pr
 }
 
 /**
+ * Like {@link connectTo}, for a node port. The session does not wait for other nodes' commits, so that a test can observe a node that
+ * lags, and can run statements while the journal is stopped.
+ */
+export const connectEventual = (connectionString: string, database?: string): Promise<Client> => {
+  const url = new URL(connectionString)
+  url.searchParams.set('options', `-c allwrite.consistency=eventual ${url.searchParams.get('options') ?? ''}`.trim())
+  return connectTo(url.href, database)
+}
+
+/**
  * Returns the node status that the supervisor reports. Each request uses a new connection, so that none is left over
  * from a killed supervisor.
  *

@@ -25,7 +25,7 @@ import type { Client } from 'pg'
 import { existingRuntimeDir } from '../postgres/index.ts'
 import { watchAgentErrors, type AgentErrors } from './agent-errors.ts'
 import type { Host } from './test-bed/network-namespaces.ts'
-import { connectTo, readStatus } from './cluster-client.ts'
+import { connectEventual, connectTo, readStatus } from './cluster-client.ts'
 import type { NodeStatus } from './cluster-client.ts'
 import { withConflictCheck } from './conflict-check.ts'
 import { fieldsOf } from './errors.ts'
@@ -115,7 +115,10 @@ export interface Cluster extends AsyncDisposable {
   readonly pid: number
   /** URL of `n<number>`. */
   urlOf(number: number): string
-  /** Returns a client connected to node `number`, and to `database` if given. The caller must close it. */
+  /**
+   * Returns a client connected to node `number`, and to `database` if given. The caller must close it. Its consistency level is
+   * `eventual`. For the default level, connect to {@link urlOf}.
+   */
   connect(number: number, database?: string): Promise<Client>
   /** Reads the status from the HTTP API. It is as old as the nodes' last reports, about 250 ms. */
   status(): Promise<readonly NodeStatus[]>
@@ -360,7 +363,7 @@ export const startCluster = async (options: ClusterOptions = {}): Promise<Cluste
       return running.pid
     },
     urlOf: (number) => nodeOf(number).url,
-    connect: (number, database) => connectTo(nodeOf(number).url, database),
+    connect: (number, database) => connectEventual(nodeOf(number).url, database),
     status: () => readStatus(running.ready.http),
     changes,
     clock: options.clock,

@@ -16,7 +16,7 @@
 import assert from 'node:assert/strict'
 import { basename } from 'node:path'
 import { anyError, watchAgentErrors } from './agent-errors.ts'
-import { connectTo, readStatus } from './cluster-client.ts'
+import { connectEventual, connectTo, readStatus } from './cluster-client.ts'
 import { allwriteBin, startCluster } from './cluster.ts'
 import type { Cluster, NodeInfo } from './cluster.ts'
 import { readMetrics, withConflictCheck } from './conflict-check.ts'
@@ -57,7 +57,7 @@ const openDatabase = async (dir: string): Promise<SharedCluster> => {
     url: inDatabase(endpoint, own),
     nodes: nodes.map((node, index) => ({ ...node, url: urlOf(index + 1) })),
     urlOf: (number: number) => urlOf(number),
-    connect: (number: number, database?: string) => connectTo(urlOf(number, database)),
+    connect: (number: number, database?: string) => connectEventual(urlOf(number, database)),
     status: () => readStatus(http),
   }
   const administer = async (sql: string): Promise<void> => {

@@ -4,6 +4,7 @@ import { after, before, test } from 'node:test'
 import { Client } from 'pg'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
+import { connectTo } from '#testing/cluster-client.ts'
 import { errorOf } from '#testing/errors.ts'
 import { WireSession } from '#testing/wire-differential/client.ts'
 import { flush, query, sync } from '#testing/wire-differential/script.ts'
@@ -51,7 +52,7 @@ test(
       }
     }
     const strict = await asRole()
-    const plain = await cluster.connect(2)
+    const [plain, unset] = [await cluster.connect(2), await connectTo(cluster.urlOf(2))]
     const optioned = new Client({ connectionString: `${cluster.urlOf(2)}?options=-c%20allwrite.consistency%3Dcluster` })
     await optioned.connect()
     // Stop the journal to find out whether a session's reads wait for it.
@@ -67,7 +68,8 @@ test(
     }
     await check('role', strict, true)
     await check('connection', optioned, true)
-    await check('default', plain, false)
+    await check('default', unset, true)
+    await check('eventual', plain, false)
     await plain.query(`begin; set local allwrite.consistency = 'cluster'`)
     await check('SET LOCAL', plain, true)
     await plain.query('commit')
@@ -78,7 +80,11 @@ test(
     await check('set_config', plain, true)
     await plain.query('reset all')
     await check('RESET ALL', plain, false)
-    await Promise.all([strict, optioned, plain].map((client) => client.end()))
+    await whileStopped(cluster.journalPid(), async () => {
+      await unset.query(`set allwrite.consistency = 'eventual'`)
+      await unset.query('select n from seen')
+    })
+    await Promise.all([strict, optioned, plain, unset].map((client) => client.end()))
   },
 )
 
@@ -104,6 +110,30 @@ test(
     assert.equal((await other.query('select $1::int as one', [1])).rows[0]?.one, 1)
     assert.equal((await client.query('select 1 as one')).rows[0]?.one, 1)
     await Promise.all([client.end(), other.end()])
+  },
+)
+
+test(
+  'a write node that is suspended blocks no commit on a node port, and then serves no older data',
+  { skip },
+  async () => {
+    const pooled = await connectTo(cluster.url)
+    await pooled.query('create table missed (id int primary key)')
+    const { writeNodes }: { writeNodes: readonly { node: string }[] } = JSON.parse(
+      await cluster.command(['status', '--json']),
+    )
+    const [writeNode, other] = cluster.nodes.toSorted((one) => (one.id === writeNodes[0]?.node ? -1 : 1))
+    const direct = await connectTo(other!.url)
+    const { reading } = await whileStopped(writeNode!.agentPid, async () => {
+      for (let id = 0; id < 20; id++) await direct.query('insert into missed values ($1)', [id])
+      return { reading: pooled.query('table missed') }
+    })
+    assert.equal((await reading).rowCount, 20)
+    for (let id = 20; id < 100; id++) {
+      await direct.query('insert into missed values ($1)', [id])
+      assert.equal((await pooled.query('table missed')).rowCount, id + 1)
+    }
+    await Promise.all([pooled.end(), direct.end()])
   },
 )
 

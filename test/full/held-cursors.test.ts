@@ -26,7 +26,9 @@ async function connect(base: string, user = 'app') {
   return { client, column, run, [Symbol.asyncDispose]: () => client.end() }
 }
 
-const onNode = (number: number, user?: string) => connect(bench.cluster().urlOf(number), user)
+/** The session must be able to run statements while the journal is stopped. */
+const onNode = (number: number, user?: string) =>
+  connect(`${bench.cluster().urlOf(number)}?options=-c%20allwrite.consistency%3Deventual`, user)
 const cursors = 'SELECT name FROM pg_cursors WHERE is_holdable ORDER BY 1'
 const hold = (query: string, name = 'c'): string => `DECLARE ${name} CURSOR WITH HOLD FOR ${query}`
 

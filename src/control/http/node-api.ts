@@ -41,7 +41,7 @@ export interface NodeApiOptions extends HttpAccess {
 }
 
 /** The limit on concurrent HTTP connections, so that monitoring cannot crowd out database clients. */
-const connectionsMax = 32
+const connectionsMax = 64
 /** The idle timeout of a connection, in ms. */
 const silentMsMax = 10_000
 /** The same once the request has been read. A busy node may need that long, and its callers wait for it. */
@@ -53,9 +53,12 @@ export function createNodeApi(options: NodeApiOptions): (socket: Socket) => void
   const server = createServer((request, response) => {
     // One request per connection: a pass-through endpoint forwards a GET, and a POST must not be able to follow it (proxy/first-packet.ts).
     if (served.has(request.socket)) return
-    served.add(request.socket)
     request.once('end', () => response.setTimeout(workMsMax))
-    response.setHeader('connection', 'close')
+    // A connection that begins with a POST has not come through such an endpoint. Nodes keep theirs open.
+    if (request.method !== 'POST' || !targetOf(request).path.startsWith(peerPathPrefix)) {
+      served.add(request.socket)
+      response.setHeader('connection', 'close')
+    }
     serve(request, response, options)
   })
   server.timeout = silentMsMax

@@ -13,6 +13,7 @@ import type { Order } from '../order/order.ts'
 import { createTailReader, type ReadTail } from '../order/tail-reader.ts'
 import { processActivity } from '../../postgres/index.ts'
 import { createPositionWait } from './position-wait.ts'
+import type { RequiredPosition } from './required-position.ts'
 import { createPauseWatch } from './pause-watch.ts'
 import { createServerWatch, type Probe, type ServerWatch } from '../server/watch.ts'
 import type { NodeProgress } from '../contract.ts'
@@ -28,6 +29,7 @@ export interface SharedNodeApiOptions {
   readonly order: Order
   readonly numbers: NodeNumbers
   readonly journal: Journal
+  readonly acknowledgedInRegion: RequiredPosition['acknowledgedInRegion']
   readonly isServing: () => boolean
   readonly topology: () => Topology
   /** Returns true if this machine has been unable to reach the journal for several seconds. */
@@ -44,7 +46,8 @@ type DropSessions = (which: 'all' | 'direct') => void
 
 export interface SharedNodeApi extends Readonly<NodeProgress> {
   readonly serverWatch: ServerWatch
-  readonly readTail: ReadTail
+  /** Returns a position that includes every commit that this region has acknowledged. */
+  readonly readLatest: ReadTail
   /** Drops all client sessions, because the server's data is wrong. */
   dropSessions(): void
   /** Sets the function that implements `dropSessions`. */
@@ -110,7 +113,8 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     whenApplied: (position, signal) => order.whenApplied(position, signal),
     waitBrieflyFor: createPositionWait(order, undefined, hurry),
     catchUp,
-    readTail,
+    readLatest: async (signal) =>
+      (options.topology().isPrimary ? undefined : await options.acknowledgedInRegion()) ?? readTail(signal),
     get paused() {
       return pauseWatch.paused || serverWatch.silentMs >= silentMsMax
     },

@@ -8,15 +8,17 @@ import { requireClusterVersion } from '../../core/cluster-version.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeName, type NodeId } from '../../core/ids.ts'
 import {
+  handoverMsMax,
   noWriteNodes,
   parseWriteNodes,
   writeNodesVersion,
+  type Assignment,
   type WriteNodeMove,
   type WriteNodes,
 } from '../../core/write-nodes.ts'
 import type { NodeApi } from '../contract.ts'
 import type { InternalTransactions } from '../coordination/internal-transaction.ts'
-import { watchReplicatedRow, type ReplicatedRowOptions } from './replicated-row.ts'
+import { watchReplicatedRow, type ReplicatedRowOptions, type RowVersion } from './replicated-row.ts'
 
 /** The table in the first database (catalog/sql/tables.sql). */
 export const writeNodesTable = 'allwrite.write_nodes'
@@ -25,6 +27,8 @@ export interface WriteNodeRegistry {
   readonly current: WriteNodes
   /** Calls the listener after each change of {@link current}. */
   onChange(listener: () => void): void
+  /** Returns the database's write nodes in all regions, and the previous ones whose proxies may not know of the move yet. */
+  recent(database: string): Promise<readonly number[]>
   /**
    * Makes this node a database's write node.
    * @returns the resulting assignments, which name another node if its move came first in the journal
@@ -41,6 +45,8 @@ export interface WriteNodeRegistryOptions extends ReplicatedRowOptions {
 }
 
 const catchUpMsMax = 4_000
+/** How long a previous write node counts as recent, in ms. By then, it has asked its remaining sessions to leave. */
+const recentMs = 2 * handoverMsMax
 
 const readSql = `SELECT jsonb_build_object('epoch', epoch, 'assignments', assignments)::text AS value FROM ${writeNodesTable}`
 
@@ -61,7 +67,22 @@ export async function createWriteNodeRegistry(options: WriteNodeRegistryOptions)
     readSql,
     (found) => parseWriteNodes(JSON.parse(found?.['value'] ?? 'null')) ?? noWriteNodes,
   )
+  let tracked = row.known.value
+  let previous: readonly (Assignment & { readonly untilMs: number })[] = []
+  const track = ({ value }: RowVersion<WriteNodes>): void => {
+    if (value === tracked) return
+    const untilMs = performance.now() + recentMs
+    const replaced = tracked.assignments.map((one) => ({ ...one, untilMs }))
+    previous = [...previous.filter((one) => one.untilMs > performance.now()), ...replaced]
+    tracked = value
+  }
+  options.changes.onChange(() => void row.latest().then(track, () => undefined))
   return {
+    async recent(database) {
+      track(await row.latest())
+      const all = [...tracked.assignments, ...previous.filter((one) => one.untilMs > performance.now())]
+      return all.flatMap((one) => (one.database === database ? one.node : []))
+    },
     get current() {
       return row.known.value
     },

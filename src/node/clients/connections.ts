@@ -4,9 +4,12 @@
  * @module
  */
 import { once } from 'node:events'
+import type { Position } from '../../core/ids.ts'
 import type { Binding } from '../../core/preamble.ts'
+import { proxyRole } from '../../login/proxy-token.ts'
 import type { Link, Remote } from '../../threads/link.ts'
 import type { EpochBinding, SingleWriter } from '../api/single-writer.ts'
+import type { WriteNodeRegistry } from '../api/write-nodes.ts'
 import type { Database } from '../database/database.ts'
 import type { EnteredDatabase } from '../database/databases.ts'
 import type { SessionClient } from '../feature.ts'
@@ -14,7 +17,7 @@ import type { RunningNode } from '../node.ts'
 import { SharedStatus } from '../session/shared-status.ts'
 import { readerRestriction } from '../session/transaction/reader-restriction.ts'
 import { serveDatabase, type ServedDatabase } from './database-service.ts'
-import type { WriteNodeHandover } from './handover.ts'
+import type { HandoverMember, WriteNodeHandover } from './handover.ts'
 import type { OpenedSession, SessionCommand, SessionControl, SessionRequest } from './protocol.ts'
 import { createSessionService, type ConnectionService } from './session-service.ts'
 
@@ -29,6 +32,7 @@ export class Connections {
   readonly #running: RunningNode
   readonly #pinned: SingleWriter
   readonly #handover: WriteNodeHandover
+  readonly #writeNodes: WriteNodeRegistry
   readonly #open = new Map<Remote<SessionControl>, SessionRequest>()
   readonly #stays = new Map<number, EpochBinding>()
   readonly #databases = new WeakMap<Database, Map<Link, ServedDatabase>>()
@@ -36,7 +40,8 @@ export class Connections {
   #lastId = 0
   #shortageMs = -Infinity
 
-  constructor(running: RunningNode, pinned: SingleWriter, handover: WriteNodeHandover) {
+  constructor(running: RunningNode, pinned: SingleWriter, handover: WriteNodeHandover, writeNodes: WriteNodeRegistry) {
+    this.#writeNodes = writeNodes
     this.#handover = handover
     this.#running = running
     this.#pinned = pinned
@@ -107,16 +112,18 @@ export class Connections {
     const status = new SharedStatus()
     const restriction = request.reader ? readerRestriction : stay?.restriction
     const member = this.#handover.enter(request, control, status)
+    const { afterCommit, ...region } = this.#regionServices(request, member)
+    const { isMoving } = member
     const session = replication
       ? undefined
-      : createSessionService({ ...entered, request, control, status, restriction, isMoving: member.isMoving })
+      : createSessionService({ ...entered, request, control, status, restriction, isMoving, afterCommit })
     const client: SessionClient = {
       status,
       describe: () => control.call('describe', session && nodeApi.commitWaitOf(session.participant)),
     }
     clients.set(pid, client)
     const connection: ConnectionService = {
-      readTail: this.#running.nodeApi.readTail,
+      ...region,
       claimWriteNode: member.claimWriteNode,
       setPins: member.setPins,
       started: () => {
@@ -135,6 +142,25 @@ export class Connections {
     if (pooled && !replication) releases.push(connectionRows.keep(pooled))
     this.#open.set(control, request)
     return { session: id, database: database.id, memory: status.memory }
+  }
+
+  #regionServices({ database, user, pooled, forwarded }: SessionRequest, { hasClaimed }: HandoverMember) {
+    const { nodeApi, required } = this.#running
+    // A pool's own commits do not wait, because it makes them while it is leaving a failed write node.
+    let hasClient = forwarded || (pooled === undefined && user !== proxyRole)
+    // If the assignments cannot be read, the server is gone. The commit is durable nevertheless.
+    const requireOnWriteNode = async (position: Position): Promise<void> =>
+      required.require(position, await this.#writeNodes.recent(database).catch(() => []))
+    return {
+      readLatest: nodeApi.readLatest,
+      requireOnWriteNode,
+      servesUnclaimed: () => void (hasClient = true),
+      afterCommit: (position: Position): Promise<void> | undefined => {
+        if (hasClaimed()) return undefined
+        const done = requireOnWriteNode(position)
+        return hasClient ? done : undefined
+      },
+    }
   }
 
   #serveDatabase(link: Link, entered: EnteredDatabase): ServedDatabase {

@@ -36,6 +36,7 @@ export interface HandoverMember {
   readonly claimWriteNode: (signal: AbortSignal) => Promise<boolean>
   readonly setPins: (pins: Pins) => void
   readonly isMoving: () => boolean
+  readonly hasClaimed: () => boolean
   readonly leave: () => void
 }
 
@@ -103,6 +104,7 @@ export class WriteNodeHandover {
       claimWriteNode: (signal) => this.#claim(connection, signal),
       setPins: (pins) => void (connection.pins = pins),
       isMoving: () => connection.pins.mobility === 'moving',
+      hasClaimed: () => connection.hasClaimed,
       leave: () => {
         const { database } = request
         this.#connections.delete(connection)

@@ -35,7 +35,7 @@ import type { SessionHost } from '../feature.ts'
 import type { ReplicationOptions } from '../replication/relay.ts'
 import type { FunctionOids } from '../session/backend/functions.ts'
 import type { ProcedureServices } from '../session/procedures/services.ts'
-import type { PoolServices, Session, SessionOptions, UpcallRelay } from '../session/session-options.ts'
+import type { PoolServices, RegionCalls, Session, SessionOptions, UpcallRelay } from '../session/session-options.ts'
 import type { CatalogFacts, QueryEffects } from '../statement/contract.ts'
 import type { Query } from '../util/query.ts'
 import type { Crash } from '../server/crash.ts'
@@ -73,6 +73,7 @@ export interface SessionRequest {
   readonly user: string
   readonly backendPid: number
   readonly pooled: string | undefined
+  readonly forwarded: boolean
   readonly reader: boolean
   readonly replication: boolean
   /** The result of `enterPinned`. */
@@ -169,7 +170,7 @@ export interface SubmitRequest extends Pick<
 /** Number 0 is the reservation of the session's transaction, which the main thread may also add tables to. */
 export type ReservationNumber = number
 
-export interface SessionService extends PoolServices {
+export interface SessionService extends PoolServices, RegionCalls {
   /** Reports that the SessionControl is being served. */
   started(): void
   submit(request: SubmitRequest): Promise<Outcome>

@@ -3,24 +3,30 @@
  *
  * @module
  */
+import type { Position } from '../../core/ids.ts'
 import type { Remote } from '../../threads/link.ts'
 import type { Restriction, TableReservation } from '../contract.ts'
 import type { EnteredDatabase } from '../database/databases.ts'
 import type { LocalSession } from '../feature.ts'
 import type { Registration } from '../session/procedures/services.ts'
-import type { PoolServices } from '../session/session-options.ts'
+import type { PoolServices, RegionCalls } from '../session/session-options.ts'
 import type { SharedStatus } from '../session/shared-status.ts'
 import type { ReservationNumber, SessionControl, SessionRequest, SessionService } from './protocol.ts'
 import { RemoteParticipant } from './remote-participant.ts'
 
 /** The calls that concern the connection. A replication connection makes no others. */
-export type ConnectionService = Pick<SessionService, 'started' | 'clientClosed' | 'close' | keyof PoolServices>
+export type ConnectionService = Pick<
+  SessionService,
+  'started' | 'clientClosed' | 'close' | keyof PoolServices | keyof RegionCalls
+>
 
 export interface SessionServiceOptions extends EnteredDatabase {
   readonly request: SessionRequest
   readonly control: Remote<SessionControl>
   readonly status: SharedStatus
   readonly isMoving: () => boolean
+  /** Returns a promise if the acknowledgement of a commit must wait. */
+  readonly afterCommit: (position: Position) => Promise<void> | undefined
   /** The restriction imposed by the endpoint through which the session connected. */
   readonly restriction: Restriction | undefined
 }
@@ -76,8 +82,13 @@ export const createSessionService = (
   return {
     participant,
     unregister: nodeApi.register(participant),
-    submit: (submitted) =>
-      participant.submit(submitted, user, restriction ? [restriction, ...upcalls.conditions] : upcalls.conditions),
+    async submit(submitted) {
+      const conditions = restriction ? [restriction, ...upcalls.conditions] : upcalls.conditions
+      const outcome = await participant.submit(submitted, user, conditions)
+      const delay = outcome.kind === 'committed' && !outcome.isUnjournaled && options.afterCommit(outcome.position)
+      if (delay) await delay
+      return outcome
+    },
     handleNotice(notice, number) {
       const running = upcall
       upcall = number

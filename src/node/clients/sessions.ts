@@ -192,7 +192,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
   const queryRoles = queryOf(await running.server.connect('login'))
   const queryTickets = queryOf(await running.server.connect('tickets'))
   const { pinned, writeNodes, handover } = await openRouting(options, queryRoles)
-  const connections = new Connections(running, pinned, handover)
+  const connections = new Connections(running, pinned, handover, writeNodes)
   running.databases.defaults.onChange(() => connections.command('reportOldDefaults'))
   // Submitted transactions complete through the journal. All others are rolled back when the server resumes.
   running.nodeApi.onDropSessions((which) => connections.drop(which))

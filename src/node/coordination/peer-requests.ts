@@ -10,7 +10,7 @@
  * @module
  */
 import { createHash, createHmac, timingSafeEqual } from 'node:crypto'
-import { request as httpRequest, type IncomingMessage, type ServerResponse } from 'node:http'
+import { request as httpRequest, type Agent, type IncomingMessage, type ServerResponse } from 'node:http'
 import { json } from 'node:stream/consumers'
 import { AllwriteError, assert } from '../../core/errors.ts'
 import { acceptedSecrets, type ClusterSecrets } from '../../core/secrets.ts'
@@ -40,6 +40,8 @@ export interface PeerRequestsOptions {
   readonly addresses: () => readonly NodeAddress[]
   /** Calls `run` once after `ms`, and returns a function that cancels the call. */
   readonly after: (ms: number, run: () => void) => () => void
+  /** Keeps connections open between requests. Without it, each request has its own. */
+  readonly agent?: Agent
 }
 
 const digest = (text: string): Buffer => createHash('sha256').update(text).digest()
@@ -47,7 +49,7 @@ const digest = (text: string): Buffer => createHash('sha256').update(text).diges
 const authorizationOf = (secret: string): string =>
   `Bearer ${createHmac('sha256', secret).update('allwrite peer requests').digest('base64url')}`
 
-export const createPeerRequests = ({ secrets, addresses, after }: PeerRequestsOptions): PeerRequests => {
+export const createPeerRequests = ({ secrets, addresses, after, agent }: PeerRequestsOptions): PeerRequests => {
   const handlers = new Map<string, (body: unknown) => Promise<unknown>>()
   const overdue = new Set<{ readonly node: number }>()
 
@@ -56,7 +58,10 @@ export const createPeerRequests = ({ secrets, addresses, after }: PeerRequestsOp
       const path = peerPathPrefix + type
       const signal = AbortSignal.timeout(overdueMsMax)
       const authorization = authorizationOf(secrets().agentSecret)
-      httpRequest({ host, port, path, method: 'POST', headers: { authorization }, agent: false, signal }, resolve)
+      httpRequest(
+        { host, port, path, method: 'POST', headers: { authorization }, agent: agent ?? false, signal },
+        resolve,
+      )
         .on('error', reject)
         .end(JSON.stringify(body))
     })

@@ -271,7 +271,9 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
    * temporary table.
    */
   const commitAlone = async (participant: Participant): Promise<Outcome> =>
-    (await participant.commit()) ? { kind: 'committed', position: options.applied(), local: true } : vanished
+    (await participant.commit())
+      ? { kind: 'committed', position: options.applied(), local: true, isUnjournaled: true }
+      : vanished
 
   /**
    * Samples the late position again after sending chunks or a delay took time. A later position is equally valid, provided

@@ -83,14 +83,28 @@ export interface SessionLog {
 
 /** The node's services for a connection of one of the cluster's own pools (wire/pgwire/placement.ts). */
 export interface PoolServices {
-  /** Returns the journal's last position. */
-  readTail(signal: AbortSignal): Promise<Position>
   /** Resolves to false if this node is not the write node of the session's database. */
   claimWriteNode(signal: AbortSignal): Promise<boolean>
   setPins(pins: Pins): void
 }
 
+/** The calls with which a session and the other nodes of its region see each other's commits (api/required-position.ts). */
+export interface RegionCalls {
+  /** Returns a position that includes every commit that the region has acknowledged. */
+  readLatest(signal: AbortSignal): Promise<Position>
+  /** Resolves when the write node will show a position. The node does that itself for the commits that the session submits. */
+  requireOnWriteNode(position: Position): Promise<void>
+  /** Reports that a pool runs its clients' requests on the connection without a final claim. */
+  servesUnclaimed(): void
+}
+
+export interface RegionServices extends RegionCalls {
+  /** Returns the position that a session with a claim must see, or undefined if it must call `readLatest`. */
+  required(): Position | undefined
+}
+
 export interface SessionOptions {
+  readonly region?: RegionServices | undefined
   readonly pool?: PoolServices | undefined
   readonly nodeApi: SessionNodeApi
   /** The role that has logged in. */

@@ -139,7 +139,7 @@ class ClientSession implements Session, FastPathHost {
     this.#client = client
     this.#core = core
     this.#procedures = new ProcedureRunner(core, features.procedures)
-    this.consistency = new Consistency(core, start.consistencyUnknown ?? false)
+    this.consistency = new Consistency(core, start)
     this.#batching = new SessionBatching(core, this.consistency, forwarded, batching)
     this.#temporary = new TemporaryObjects(core)
     this.#fastPath = new FastPath(core, this)

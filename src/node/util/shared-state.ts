@@ -11,6 +11,9 @@ const nodeNames = [
   'applied',
   'committing',
   'visible',
+  // The position that claimed sessions must see, and the number of unanswered bypasses (api/required-position.ts).
+  'required',
+  'bypasses',
   // Increases when the node's data may have become stale.
   'healthVersion',
   // See `ServerOptions.onSettingsVersion`.

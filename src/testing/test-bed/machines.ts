@@ -7,7 +7,7 @@
 import assert from 'node:assert/strict'
 import { fetchMemberStatus } from '../../etcd/index.ts'
 import type { Host } from './network-namespaces.ts'
-import { connectTo } from '../cluster-client.ts'
+import { connectEventual } from '../cluster-client.ts'
 import { startCluster } from '../cluster.ts'
 import type { Cluster } from '../cluster.ts'
 import { assertAllEqual } from '../equality.ts'
@@ -95,7 +95,7 @@ export const comparableCluster = (machines: readonly Machine[]): Comparable => {
   })
   return {
     nodes,
-    connect: (number, database) => connectTo(nodes.find(({ id }) => id === `n${number}`)?.url ?? '', database),
+    connect: (number, database) => connectEventual(nodes.find(({ id }) => id === `n${number}`)?.url ?? '', database),
     status: () => machines[0]!.cluster.status(),
   }
 }

@@ -80,7 +80,7 @@ export class Environment implements AsyncDisposable {
   async lanesOf(profile: Profile, hangMs: number): Promise<Lane[]> {
     const { bare, cluster } = this.#pair
     if (this.#schemas.size === 0) for (const { url } of [bare, cluster]) await this.#query(url, createRoles)
-    const nodes = cluster.nodes.map(({ url }) => loginOf(url, 'allwrite.consistency=cluster'))
+    const nodes = cluster.nodes.map(({ url }) => loginOf(url))
     const targets = (await this.#targetsOf(profile)).map((url) => loginOf(url, profile.setting))
     const writer = loginOf(profile.target === 'one node' ? cluster.urlOf(1) : cluster.url)
     const plain = loginOf(bare.url)

@@ -46,7 +46,7 @@ export const profiles: readonly Profile[] = [
   { ...base, name: 'small-pool', target: 'small pool', lanes: 8, sessionsMax: 1 },
   { ...base, name: 'spread-reads', lanes: 6, lags: true, setting: 'allwrite.reads=balanced' },
   { ...multiNode, name: 'spread-writes', setting: 'allwrite.routing=balanced' },
-  { ...multiNode, name: 'all-nodes', target: 'all nodes', setting: 'allwrite.consistency=cluster' },
+  { ...multiNode, name: 'all-nodes', target: 'all nodes' },
   { ...faulty, name: 'move', fault: 'move' },
   { ...faulty, name: 'drain', fault: 'drain' },
   { ...faulty, name: 'kill', fault: 'kill' },

@@ -89,6 +89,28 @@ slowTest(
   },
 )
 
+test('by default, every port sees the commits that any other port has acknowledged', { skip }, async () => {
+  const endpoint = (offset: number): string => {
+    const url = new URL(cluster.url)
+    return Object.assign(url, { port: String(Number(url.port) + offset) }).href
+  }
+  const balanced = `${cluster.url}?options=-c%20allwrite.routing%3Dbalanced`
+  const urls = [cluster.url, endpoint(2), balanced, ...cluster.nodes.map(({ url }) => url)]
+  const writers = await Promise.all(urls.map((url) => connectTo(url)))
+  const readers = [...writers, await connectTo(endpoint(1))]
+  await writers[0]!.query('create table passed (id int primary key, n int not null default 0)')
+  for (let id = 0; id < writers.length ** 2; id++) {
+    const [one, other] = [id, Math.floor(id / writers.length)].map((at) => writers[at % writers.length]!)
+    await one!.query('insert into passed values ($1)', [id])
+    assert.equal((await other!.query('update passed set n = 1 where id = $1', [id])).rowCount, 1, `row ${id}`)
+    const read = await Promise.all(
+      readers.map((client) => client.query(`select from passed where id = ${id} and n = 1`)),
+    )
+    assert.deepEqual([...new Set(read.map(({ rowCount }) => rowCount))], [1], `row ${id}`)
+  }
+  await Promise.all(readers.map((client) => client.end()))
+})
+
 test(
   'with cluster consistency, a read includes every commit acknowledged on any node before it began',
   { skip },
@@ -97,9 +119,9 @@ test(
     context.diagnostic(`${reads} reads at 'cluster', none stale`)
     assert(reads > 0)
     assert.equal(stale, 0)
-    // For comparison, count the stale reads without the setting. This is not asserted, because a fast node may have none.
+    // For comparison, count the stale reads at `eventual`. This is not asserted, because a fast node may have none.
     const [without, of] = await staleReads(() => Promise.resolve())
-    context.diagnostic(`at 'session' ${without} of ${of} reads at n2 missed what n1 had just committed`)
+    context.diagnostic(`at 'eventual' ${without} of ${of} reads at n2 missed what n1 had just committed`)
   },
 )
 

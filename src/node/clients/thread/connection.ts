@@ -37,8 +37,8 @@ interface Running<Control> {
 /** Takes over both sockets synchronously. */
 export const runConnection = (context: ThreadContext, start: SessionStart): void => {
   const { link, node, databases } = context
-  const { client, database: name, user, backendPid, pooled, reader, replication } = start
-  const request = { database: name, user, backendPid, pooled, reader, replication, stay: start.stay?.id }
+  const { client, database: name, user, backendPid, pooled, forwarded, reader, replication } = start
+  const request = { database: name, user, backendPid, pooled, forwarded, reader, replication, stay: start.stay?.id }
   const ids = node.callSync('openSession', request)
   if (ids === undefined) {
     for (const socket of [client, start.backend]) socket.on('error', () => undefined).destroy()
@@ -79,9 +79,18 @@ const proceduresOf = ({ database, service }: Opened): ProcedureServices => ({
 })
 
 const poolServicesOf = (service: Remote<SessionService>): SessionOptions['pool'] => ({
-  readTail: (signal) => service.call('readTail', signal),
   claimWriteNode: (signal) => service.call('claimWriteNode', signal),
   setPins: (pins) => service.notify('setPins', pins),
+})
+
+const regionServicesOf = (
+  { view }: Pick<ThreadContext, 'view'>,
+  service: Remote<SessionService>,
+): SessionOptions['region'] => ({
+  required: view.required,
+  readLatest: (signal) => service.call('readLatest', signal),
+  requireOnWriteNode: (position) => service.call('requireOnWriteNode', position),
+  servesUnclaimed: () => service.notify('servesUnclaimed'),
 })
 
 const optionsOf = (
@@ -94,6 +103,7 @@ const optionsOf = (
   return {
     status,
     pool: start.vouched === true ? poolServicesOf(service) : undefined,
+    region: regionServicesOf({ view }, service),
     user: start.user,
     pidOffset: options.pidOffset,
     keys: start.keys,

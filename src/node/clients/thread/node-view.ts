@@ -41,6 +41,9 @@ export class NodeView implements NodeProgress {
   readonly committing = (): Position => this.#numbers.get('committing') as Position
   readonly visible = (): Position => this.#numbers.get('visible') as Position
 
+  readonly required = (): Position | undefined =>
+    this.#numbers.get('bypasses') > 0 ? undefined : (this.#numbers.get('required') as Position)
+
   readonly settingsVersion = (): number => {
     const version = this.#numbers.get('settingsVersion')
     return version < 0 ? Number.NaN : version

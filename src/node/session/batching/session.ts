@@ -171,6 +171,9 @@ export class SessionBatching {
     if (forwarding === undefined || affinityNode === undefined) return undefined
     this.#core.request.waitsFor = 'Forward'
     const { shared, position } = (await forwarding.run(member, affinityNode, settings)) ?? {}
+    const { nodeApi, region } = this.#core.options
+    // The affinity node has done this only for the primary region.
+    if (position !== undefined && nodeApi.isSecondary) await region?.requireOnWriteNode(position)
     this.#core.request.waitsFor = undefined
     if (position !== undefined) this.#consistency.atLeast(position)
     else if (this.#consistency.due) await this.#consistency.beforeRequest(undefined)

@@ -3,11 +3,11 @@
  * is an ordinary server setting, so SET, SET LOCAL, ALTER ROLE … SET and connection options all work and are
  * transactional. The session queries the value only when it may have changed.
  *
- * - `session`: the session's own writes and everything that this node has applied. Through a pool, also every commit
- *   that the pool has acknowledged to any client, or all of the journal if the pool asks for that (ADR 97).
+ * - `session`: every commit that this region has acknowledged (ADR 111). With a claim on the write node, the session waits for
+ *   the node's required position. On a node port, and whenever its pool requests that, it asks for the latest position.
  * - `cluster`: everything committed on any node before the statement began. The node looks up the end of the journal
  *   and waits until it is applied.
- * - `eventual`: some prefix of the journal. On a single node this is the same as `session`.
+ * - `eventual`: some prefix of the journal that includes the session's own commits.
  *
  * A statement never runs on older data than its level allows. It waits, is declined so that the pool moves it (placement.ts), or
  * fails. At every level, it sees what its session has seen on other nodes.
@@ -28,6 +28,7 @@ import { reportPosition } from '../protocol/pool-reports.ts'
 import { position, type Position } from '../../../core/ids.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { declinedStates, PlacementFlag, type Placement } from '../../../wire/pgwire/placement.ts'
+import type { Handover } from '../session-options.ts'
 import { onlyStatementOf } from '../protocol/batch.ts'
 
 /** How long a statement waits for its node to reach the end of the journal, ms. */
@@ -36,6 +37,10 @@ const catchUpMsMax = 10_000
 const requiredPositionMsMax = 60_000
 /** How long a session of the reader endpoint waits for an unreachable journal before it reads what its node has, in ms. */
 const readerTailMsMax = 3_000
+/** After this wait for the latest position, in ms, a transaction checks whether its snapshot makes the wait unnecessary. */
+const snapshotCheckMs = 100
+/** Longer messages are not examined for statements that need no wait, because they would be parsed twice. */
+const exemptBytesMax = 256
 
 export class Consistency {
   readonly #core: Core
@@ -49,10 +54,18 @@ export class Consistency {
   /** True if the setting's value must be queried. */
   #unknown: boolean
 
-  /** @param unknown true if the session may start with a level other than `session` */
-  constructor(core: Core, unknown: boolean) {
+  /** True if the client is neither a pool nor another process of the cluster. */
+  readonly #isDirect: boolean
+  /** True if the client is a pool, whose positions may be those of other clients. */
+  readonly #isPool: boolean
+  #hasClaimed = false
+  #servesUnclaimed = false
+
+  constructor(core: Core, { consistencyUnknown = false, vouched, pooled, forwarded }: Handover) {
     this.#core = core
-    this.#unknown = unknown
+    this.#unknown = consistencyUnknown
+    this.#isDirect = vouched !== true && core.options.region !== undefined
+    this.#isPool = pooled !== undefined && forwarded !== true
   }
 
   /** True if {@link beforeRequest} has work to do. This is the only check on the hot path. */
@@ -81,12 +94,23 @@ export class Consistency {
       this.#unknown ||
       this.#core.consistencyTouched ||
       this.#level === 'cluster' ||
+      (this.#level === 'session' && (this.#isDirect || this.#lacksRequired)) ||
       this.#core.options.nodeApi.paused
     )
   }
 
-  /** Sets the minimum position that the pool requires for the next request. */
+  get #lacksRequired(): boolean {
+    const { region, nodeApi } = this.#core.options
+    return this.#hasClaimed && region !== undefined && (region.required() ?? Infinity) > nodeApi.applied()
+  }
+
+  /** Sets the minimum position of the next request. Unless a pool has sent it, it is that of the session's own commits. */
   atLeast(least: Position): void {
+    this.#require(least)
+    if (!this.#isPool && least > this.#seen) this.#seen = least
+  }
+
+  #require(least: Position): void {
     if (this.#least === undefined || least > this.#least) this.#least = least
   }
 
@@ -95,7 +119,10 @@ export class Consistency {
     this.#core.placement.expect(flags)
     this.#flags = flags & (PlacementFlag.latest | PlacementFlag.claims)
     this.#seen = position(seen)
-    if (seen > 0) this.atLeast(this.#seen)
+    if (seen > 0) this.#require(this.#seen)
+    if ((flags & PlacementFlag.latest) === 0 || this.#servesUnclaimed) return
+    this.#servesUnclaimed = true
+    this.#core.options.region?.servesUnclaimed()
   }
 
   /**
@@ -114,15 +141,19 @@ export class Consistency {
     this.#flags = 0
     if (this.#unknown || core.consistencyTouched) await this.#readLevel()
     if (!core.request.failure && (flags & PlacementFlag.claims) !== 0) return this.#claim()
-    if (!core.request.failure && (flags & PlacementFlag.latest) !== 0 && this.#level === 'session')
-      await this.#requireLatest(first)
+    if (!core.request.failure && this.#level === 'session') {
+      const required = this.#hasClaimed ? core.options.region?.required() : position(0)
+      if (required === undefined || this.#isDirect || (flags & PlacementFlag.latest) !== 0)
+        await this.#requireLatest(first)
+      else this.#require(required)
+    }
     if (core.request.failure) return
     const { nodeApi } = core.options
     const least = this.#least
     this.#least = undefined
     if (this.#level === 'cluster' || nodeApi.paused) {
       const msMax = this.#level === 'cluster' ? catchUpMsMax : requiredPositionMsMax
-      if (!nodeApi.isCutOff) return this.#wait(msMax, (signal) => nodeApi.catchUp(signal))
+      if (!nodeApi.isCutOff) return void (await this.#wait(msMax, (signal) => nodeApi.catchUp(signal)))
       core.request.failure = cutOffError()
       return
     }
@@ -146,20 +177,24 @@ export class Consistency {
     this.#flags = 0
   }
 
-  #claim(): Promise<void> {
+  async #claim(): Promise<void> {
     const core = this.#core
-    return this.#wait(catchUpMsMax, async (signal) => {
-      if ((await core.options.pool?.claimWriteNode(signal)) !== true) core.request.failure ??= notWriteNodeError
+    await this.#wait(catchUpMsMax, async (signal) => {
+      if ((await core.options.pool?.claimWriteNode(signal)) === true) this.#hasClaimed = true
+      else core.request.failure ??= notWriteNodeError
     })
   }
 
-  /** Makes the request need the journal's last position. */
+  /** Makes the request need the region's latest position. A secondary region that is cut off acknowledges no commits. */
   async #requireLatest(first: ClientFrame | undefined): Promise<void> {
     const core = this.#core
-    const { pool, binding } = core.options
-    if (pool === undefined || (first !== undefined && (await readsNothingNew(core, first))) || core.request.failure)
-      return
-    const read = async (signal: AbortSignal): Promise<void> => this.atLeast(await pool.readTail(signal))
+    const { region, binding, nodeApi } = core.options
+    if (region === undefined || nodeApi.isCutOff || (first !== undefined && isExempt(core, first))) return
+    const read = async (signal: AbortSignal): Promise<void> => this.#require(await region.readLatest(signal))
+    if (first !== undefined && core.state === 'explicit' && core.work.hasQueried) {
+      if ((await this.#wait(snapshotCheckMs, read, () => undefined)) || core.request.failure || core.aborting) return
+      if ((await readsNothingNew(core, first)) || core.request.failure) return
+    }
     if (binding === 'reader') await this.#wait(readerTailMsMax, read, () => undefined)
     else await this.#wait(catchUpMsMax, read, noJournalError)
   }
@@ -176,11 +211,12 @@ export class Consistency {
     if (!isDecided()) await this.#wait(requiredPositionMsMax, (signal) => nodeApi.whenApplied(wanted, signal))
   }
 
+  /** Returns false if the wait has timed out or was cancelled. */
   async #wait(
     msMax: number,
     wait: (signal: AbortSignal) => Promise<unknown>,
     timeoutError: (waitedMs: number) => AllwriteError | undefined = behindError,
-  ): Promise<void> {
+  ): Promise<boolean> {
     const core = this.#core
     const giveUp = new AbortController()
     const stop = (why: AllwriteError | undefined): void => {
@@ -199,6 +235,7 @@ export class Consistency {
       core.request.onCancel = core.request.waitsFor = undefined
     }
     core.assertAlive()
+    return !giveUp.signal.aborted
   }
 
   async #readLevel(): Promise<void> {
@@ -221,6 +258,13 @@ export class Consistency {
     const level = answer.value ?? ''
     this.#level = level === '' || level === 'session' ? 'session' : level === 'eventual' ? 'eventual' : 'cluster'
   }
+}
+
+/** Returns true if the request only ends its transaction or sets the level. Both must work while the journal is unavailable. */
+function isExempt(core: Core, first: ClientFrame): boolean {
+  const statement = first.bytes.length > exemptBytesMax ? undefined : onlyStatementOf(core, first)
+  if (statement?.kind === 'setting') return statement.name === consistencyName
+  return statement?.kind === 'commit' || statement?.kind === 'rollback'
 }
 
 /** Returns true if the request only ends its transaction, or runs under a snapshot that the transaction has already taken. */
@@ -248,7 +292,7 @@ const behindError = (waitedMs: number): AllwriteError =>
 const noJournalError = (waitedMs: number): AllwriteError =>
   new AllwriteError('unavailable', 'could not confirm that this node has the latest commits', {
     detail: `The journal has not responded for ${waitedMs / 1000} s.`,
-    hint: `Connect to another machine. To read data that may be outdated, use the reader endpoint.`,
+    hint: `Connect to another machine. To read data that may be outdated, use the reader endpoint, or set ${consistencyName} to 'eventual'.`,
   })
 
 const notWriteNodeError = new AllwriteError('unavailable', 'this node is not the write node', {

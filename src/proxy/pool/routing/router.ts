@@ -5,7 +5,7 @@
  * 1. Unless the session's routing is `balanced`, a transaction runs on its *write node*: that of the database, or that of the
  *    routing key. If its reads are `balanced`, what an agent accepts as a read runs on the session's own node.
  * 2. A request that an agent declines is sent to one more node for each of the two reasons.
- * 3. A request sees everything that its session has seen on other nodes, and every commit of the database's write node.
+ * 3. A request sees everything that its session has seen on other nodes, and every commit that the region has acknowledged.
  * 4. A `balanced` session that loses a conflict continues on the database's write node for {@link contendedMs} (ADR 44). It makes no
  *    claim there, and a pinned session stays on its connection.
  *
@@ -153,8 +153,7 @@ export class SessionRouter {
 
   get #spreadsReads(): boolean {
     const { context, kind, state } = this.#session
-    // Each read would have to ask the primary region for the commits of the other proxies.
-    if (context.routes.isSecondary && !context.routes.isOnlyProxy) return false
+    if (context.routes.isSecondary) return false
     return (state.settings.get(readsName) || kind.defaults?.reads || context.settings.reads) === 'balanced'
   }
 
@@ -175,12 +174,11 @@ export class SessionRouter {
     return server.target.node === this.#writeNode && !this.needsClaim(server)
   }
 
-  /** Returns true if another proxy may have acknowledged a commit that the connection's node lacks. */
+  /** Returns true if the connection's node may not know of a commit that the region has acknowledged (ADR 111). */
   #needsLatest(server: ServerConnection): boolean {
     const { routes } = this.#session.context
-    if (routes.isOnlyProxy || routes.isCutOff) return false
-    if (routes.kind === 'reader') return !routes.isSecondary && !routes.isIsolated
-    if (!this.followsDatabase) return this.#route.read !== undefined
+    if (routes.isCutOff) return false
+    if (routes.kind === 'reader') return !routes.isIsolated
     return !server.isClaimFinal || server.isLeaving || routes.isIsolated
   }
 
@@ -280,8 +278,8 @@ export class SessionRouter {
 
   /** Returns a node that has everything that the session may miss on this one. */
   #nodeAhead(node: number): number {
-    const { progress, routes } = this.#session.context
-    const writeNode = routes.isOnlyProxy ? undefined : this.#writeNode
+    const { progress } = this.#session.context
+    const writeNode = this.#writeNode
     if (writeNode !== undefined) return writeNode
     const seen = this.#seenBefore(node)
     return seen.position > progress.position ? seen.node : progress.node
