@@ -11,6 +11,7 @@ import { aws } from './features/aws/index.ts'
 import { backtrack } from './features/backtrack/index.ts'
 import { bulkLoads } from './features/bulk-loads/index.ts'
 import { concurrentIndexes } from './features/concurrent-indexes/index.ts'
+import { ctidMarks } from './features/ctid-marks/index.ts'
 import { databases } from './features/databases/index.ts'
 import { exportedSnapshots } from './features/exported-snapshots/index.ts'
 import { generatedValues } from './features/generated-values/index.ts'
@@ -22,7 +23,6 @@ import { logicalMessages } from './features/logical-messages/index.ts'
 import { pidRegistry } from './features/pid-registry/index.ts'
 import { maintenance } from './features/maintenance/index.ts'
 import { replicaRole } from './features/replica-role/index.ts'
-import { rowTokens } from './features/row-tokens/index.ts'
 import { rowTypes } from './features/row-types/index.ts'
 import { sequences } from './features/sequences/index.ts'
 import { settingsView } from './features/settings-view/index.ts'
@@ -34,8 +34,7 @@ import { transactionIds } from './features/transaction-ids/index.ts'
 import { verify } from './features/verify/index.ts'
 
 export const features: readonly Feature[] = [
-  // Row tokens rewrite by the parse tree, so they come before any other rewrite.
-  rowTokens,
+  ctidMarks,
   advisoryLocks,
   pidRegistry,
   activity,

@@ -72,6 +72,7 @@ export {
 export { maxConnectionsOf, parseSettings, type Setting } from './settings/file.ts'
 export { isTunable } from './settings/tunable.ts'
 export { validateSettings } from './settings/validate.ts'
+export { skipXids } from './skip-xids.ts'
 export { systemCode, errorTextOf } from './system-error.ts'
 export { createTarReader } from './tar.ts'
 export { createUnpacker, type Unpacker } from './unpack.ts'

@@ -104,7 +104,7 @@ test('a view has the same rows on all nodes whatever its query depends on (RULES
     'select distinct on (s) s, id, row_number() over () from source tablesample bernoulli (80) limit 2',
     'select array_agg(id), sum(f), max(n), array(select s from source) as t from source',
     'select id from source where id < 3 for share',
-    `select ctid as place, xmin as made, 'source'::regclass as named, 'pg_temp.scratch'::text::regclass::text from source`,
+    `select ctid::text as place, xmin as made, 'source'::regclass as named, 'pg_temp.scratch'::text::regclass::text from source`,
     `select aggfnoid, 'claims'::regproc as mine from pg_aggregate`,
     `select p.x, (7, '{red}')::spot as spot, source as whole from source left join (select 1::positive as x) p on id = 1`,
     `select 'a'::char(3) as padded, b'101' as bits, 1.50::numeric(4, 2), e'it''s \\\\ \\n' as text, '\\x00ff'::bytea, '{NULL}'::text[] as nulls, 'NaN'::float8, null::xml`,

@@ -36,8 +36,8 @@ export const differences: Readonly<Record<string, KnownDifference>> = {
   'detach-partition-concurrently-4': detached,
   'eval-plan-qual': {
     reason:
-      'Writing to system tables is rejected, and the ctid of a table without a primary key is a token (docs/multi-node.md).',
-    shows: /could not serialize access|writing to a system table|\|\(\d{3,},\d+\)\|/,
+      'Writing to system tables is rejected, and a ctid is printed with the mark of its node (docs/sql-reference.md).',
+    shows: /could not serialize access|writing to a system table|\(\d+,\d{5}\)/,
   },
   stats: {
     reason:

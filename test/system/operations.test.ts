@@ -12,7 +12,7 @@ import { withClient } from '#testing/client.ts'
 import { allwriteBin, needsCluster as skip } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
-import { changeSilently } from '#testing/private-server.ts'
+import { changeSilently, connectBypassingAgent } from '#testing/private-server.ts'
 import { signal } from '#testing/processes.ts'
 import { run } from '#testing/tools.ts'
 import { runFor, until } from '#testing/wait.ts'
@@ -69,9 +69,22 @@ test(
     const path = await bench.everywhere(`select pg_relation_filepath('allwrite.installed')`)
     assert(existsSync(join(bench.cluster().dir, 'template', path)))
     // Each installation writes a new row.
-    assert.equal(await bench.everywhere('select ctid from allwrite.installed'), '(0,1)')
+    assert.equal(await bench.everywhere(`select (ctid = '(0,1)')::text from allwrite.installed`), 'true')
   },
 )
+
+test('a tid that an earlier release has stored in a table is printed as it was written', { skip }, async () => {
+  const client = await connectBypassingAgent(bench.cluster(), 1)
+  try {
+    const printed = async () => (await client.query(`select '(0,1)'::tid::text as place`)).rows[0].place
+    await client.query('begin read write; set session_replication_role = replica; set allwrite.exact_output = off')
+    assert.notEqual(await printed(), '(0,1)')
+    await client.query('create table public.stored (place tid); select allwrite.use_ctid_marks()')
+    assert.equal(await printed(), '(0,1)')
+  } finally {
+    await client.end()
+  }
+})
 
 test('a session on the reader endpoint commits no write, whatever it sets or calls', { skip }, async () => {
   await bench.setUp(

@@ -34,6 +34,7 @@ import { quietOrigins } from '../catalog/install.ts'
 import { agentRole } from '../catalog/agent-role.ts'
 import { setAgentPassword } from './agent-password.ts'
 import { rollBackLeftovers } from './prepared-transactions.ts'
+import { separateRowIdentifiers, type DataOwner } from './row-identifiers.ts'
 
 export { agentRole }
 
@@ -82,6 +83,8 @@ export interface ServerOptions {
   readonly nodesHere: number
   /** Receives -1 before a reload changes the settings of running sessions, and a new positive number after it. */
   readonly onSettingsVersion?: (version: number) => void
+  /** Set if the server will serve this node's clients. */
+  readonly owner?: DataOwner
   /** Settings in addition to those of every node's server. */
   readonly settings?: Readonly<Record<string, string>>
   readonly onExit: () => void
@@ -234,6 +237,7 @@ export const startServer = async (options: ServerOptions): Promise<LocalServer> 
     assert(options.templateDir !== null, 'a node without a template already has a copy of a donor')
     await copyDataDir(options.templateDir, options.dataDir, { fsync: options.fsync })
   }
+  const mark = options.owner && (await separateRowIdentifiers(binaries, options.dataDir, options.owner))
   const writeSettings = (settings: readonly Setting[]): string =>
     configure(options.dataDir, settings, { memory: machineMemoryBytes(), nodes: options.nodesHere })
   const started = await startWithFallback(options, async (settings) => {
@@ -246,6 +250,7 @@ export const startServer = async (options: ServerOptions): Promise<LocalServer> 
       settings: {
         ...settingsOf({ ...options, sessionsMax }),
         ...options.settings,
+        ...(mark === undefined ? {} : { 'allwrite.ctid_mark': String(mark) }),
         config_file: writeSettings(settings),
       },
       logFile: options.logFile,

@@ -8,7 +8,7 @@ import { connectInspector } from './environment.ts'
 import { createFixtures, fixtures } from './fixtures.ts'
 import { createSchema } from './history.ts'
 import { rowsOf } from './sessions.ts'
-import { samples, typesWithoutInput } from './values.ts'
+import { samples, rejectedTypes } from './values.ts'
 
 let server: PlainServer
 let plain: pg.Client
@@ -49,7 +49,7 @@ test('every built-in type has valid samples, and equal values compare as equal',
        AND NOT EXISTS (SELECT FROM pg_type WHERE typarray = t.oid)
        AND oid NOT IN (SELECT atttypid FROM pg_attribute WHERE attrelid = 't'::regclass) ORDER BY 1`,
   )
-  assert.deepEqual(missing.flat(), typesWithoutInput)
+  assert.deepEqual(missing.flat(), rejectedTypes)
   await compareContents(plain, [{ name: 'n1', client: node }])
 })
 

@@ -100,7 +100,6 @@ const builtIn: readonly Samples[] = [
   literals('tsmultirange', '{}', '{[2020-03-04 05:06,2020-04-03 00:00]}'),
   literals('tstzmultirange', '{}', '{(,2020-03-04 05:06-03:30]}'),
   literals('oid', '0', '4294967295'),
-  literals('tid', '(0,0)', '(4294967295,65535)'),
   literals('xid', '0', '4294967295'),
   literals('cid', '0', '4294967295'),
   literals('xid8', '0', '18446744073709551615'),
@@ -123,9 +122,9 @@ const builtIn: readonly Samples[] = [
   literals('regrole', '-', 'app', 'pg_monitor'),
 ]
 
-/** The built-in types that accept no input. */
-export const typesWithoutInput: readonly string[] =
-  'gtsvector pg_brin_bloom_summary pg_brin_minmax_multi_summary pg_dependencies pg_mcv_list pg_ndistinct pg_node_tree'.split(
+/** The built-in types that a permanent table cannot store. */
+export const rejectedTypes: readonly string[] =
+  'gtsvector pg_brin_bloom_summary pg_brin_minmax_multi_summary pg_dependencies pg_mcv_list pg_ndistinct pg_node_tree tid'.split(
     ' ',
   )
 

@@ -86,7 +86,7 @@ BEGIN
   ids AS MATERIALIZED (SELECT array_agg(x.xid) AS own FROM (SELECT DISTINCT w.xid FROM wal w) x WHERE allwrite.may_be_own(x.xid)),
   mine AS MATERIALIZED (
     SELECT w.record_type, w.block[1]::oid AS space, w.block[2]::oid AS file,
-           format('(%s,%s)', w.block[3], substring(w.description FROM '\moff: (\d+)'))::tid AS place,
+           tidin(textout(format('(%s,%s)', w.block[3], substring(w.description FROM '\moff: (\d+)')))) AS place,
            -- A multixact's flag bits reflect its strongest member, which may be another transaction.
            coalesce(CASE WHEN w.description ~ 'IS_MULTI' THEN allwrite.mode_in_multixact(substring(w.description FROM '\mxmax: (\d+)')::xid, w.xid) END,
              CASE WHEN w.description ~ 'KEYS_UPDATED' THEN 3

@@ -12,36 +12,34 @@ LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
                 ~* '^\s*\w+\s+schema\s+(if\s+exists\s+)?(("([^"]|"")*"|\w+)\s*,\s*)*("allwrite"|allwrite(?!\w))' END
 $$;
 
--- Returns a column that this transaction created in a permanent table and whose values other nodes could not parse, or
--- NULL if there is none. This applies to types whose input function rejects all input, used directly or inside a row
--- type.
+-- Returns a column of these permanent tables that has one of the types, directly or inside another type, or NULL if there
+-- is none. With only_new, it considers only the columns that this transaction has created or changed.
+CREATE OR REPLACE FUNCTION allwrite.column_with_types(types regtype[], relations oid[], only_new boolean) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  -- Nearly all columns have one of these common types.
+  used oid[] := ARRAY(SELECT DISTINCT a.atttypid FROM pg_attribute a
+                       WHERE a.attrelid = ANY (relations) AND a.attnum > 0 AND NOT a.attisdropped AND a.atttypid <> ALL (
+    '{bool,int2,int4,int8,float4,float8,numeric,text,varchar,bpchar,bytea,uuid,json,jsonb,date,timestamp,timestamptz}'::regtype[]));
+BEGIN
+  IF used = '{}' OR NOT allwrite.contained_types(used) && types::oid[] THEN RETURN NULL; END IF;
+  RETURN (SELECT format('%I.%I of type %s', c.relname, a.attname, format_type(a.atttypid, a.atttypmod))
+            FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid
+           WHERE a.attrelid = ANY (relations) AND a.attnum > 0 AND a.atttypid = ANY (used)
+             AND c.relkind IN ('r', 'p', 'm') AND c.relpersistence <> 't'
+             AND allwrite.contained_types(ARRAY[a.atttypid]) && types::oid[]
+             AND (NOT only_new OR allwrite.own_write(a.xmin))
+           LIMIT 1);
+END $$;
+
+-- Returns a new column whose values would not be valid on other nodes. A tid is a position on one server. The input
+-- functions of the other types reject all input.
 DROP FUNCTION IF EXISTS allwrite.unreadable_column();
 CREATE OR REPLACE FUNCTION allwrite.unreadable_column(relations oid[]) RETURNS text
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  -- Fast path: nearly all columns have one of these common types.
-  IF NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = ANY (relations) AND a.attnum > 0 AND a.atttypid <> ALL (
-      '{bool,int2,int4,int8,float4,float8,numeric,text,varchar,bpchar,bytea,uuid,json,jsonb,date,timestamp,timestamptz}'::regtype[])) THEN
-    RETURN NULL;
-  END IF;
-  RETURN (WITH fresh AS MATERIALIZED (
-    SELECT a.attrelid, a.attname, a.atttypid, a.atttypmod, a.xmin AS written FROM pg_attribute a
-     WHERE a.attrelid = ANY (relations) AND age(a.xmin) <= 0 AND a.attnum > 0 AND NOT a.attisdropped),
-  closed AS MATERIALIZED (
-    SELECT t.oid FROM pg_type t WHERE t.typnamespace = 'pg_catalog'::regnamespace AND t.typname IN
-      ('pg_node_tree', 'pg_ndistinct', 'pg_dependencies', 'pg_mcv_list', 'pg_brin_bloom_summary', 'pg_brin_minmax_multi_summary', 'gtsvector')),
-  used AS (
-    SELECT t.oid, t.typrelid FROM pg_type t
-     WHERE t.oid = ANY (ARRAY(SELECT unnest(ARRAY[u.oid, u.typelem, u.typbasetype]) FROM pg_type u WHERE u.oid = ANY (ARRAY(SELECT atttypid FROM fresh))))),
-  holding AS (
-    SELECT u.oid FROM used u
-     WHERE u.oid IN (SELECT oid FROM closed)
-        OR u.typrelid <> 0 AND EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = u.typrelid AND a.atttypid IN (SELECT oid FROM closed)))
-  SELECT format('%I.%I of type %s', c.relname, a.attname, format_type(a.atttypid, a.atttypmod))
-    FROM fresh a JOIN pg_class c ON c.oid = a.attrelid JOIN pg_type t ON t.oid = a.atttypid
-   WHERE (t.oid IN (SELECT oid FROM holding) OR t.typelem IN (SELECT oid FROM holding) OR t.typbasetype IN (SELECT oid FROM holding))
-     AND c.relkind IN ('r', 'p', 'm') AND c.relpersistence <> 't' AND allwrite.own_write(a.written)
-   LIMIT 1);
+  RETURN allwrite.column_with_types('{tid, pg_node_tree, pg_ndistinct, pg_dependencies, pg_mcv_list, gtsvector,
+                                      pg_brin_bloom_summary, pg_brin_minmax_multi_summary}', relations, true);
 END $$;
 
 -- Returns whether the SQL string ends outside quotes and comments.
