@@ -68,7 +68,7 @@ const catalogQueries: Readonly<Record<string, string>> = {
     from pg_class c join pg_namespace n on n.oid = c.relnamespace where ${userSchemas} and c.relacl is not null`,
   columns: `select concat_ws(' ', format('%I.%I.%s %I', n.nspname, c.relname, a.attnum, a.attname), format_type(a.atttypid, a.atttypmod),
       a.attnotnull, a.attidentity, a.attgenerated, pg_get_expr(d.adbin, d.adrelid), a.attcollation::regcollation, a.attstorage, a.attcompression,
-      a.attstattarget, a.attoptions::text, array(select unnest(a.attacl)::text order by 1)) as line
+      a.attstattarget, array(select o from unnest(a.attoptions) o where o !~ '^pg_attver='), array(select unnest(a.attacl)::text order by 1)) as line
     from pg_attribute a join pg_class c on c.oid = a.attrelid join pg_namespace n on n.oid = c.relnamespace
     left join pg_attrdef d on d.adrelid = a.attrelid and d.adnum = a.attnum
     where a.attnum > 0 and not a.attisdropped and c.relkind in ('r', 'p', 'v', 'm', 'f', 'i', 'c') and ${userSchemas}`,

@@ -25,7 +25,7 @@ END $$;
 -- Creates shadows for those of the relations that this transaction has locked exclusively.
 CREATE OR REPLACE FUNCTION allwrite.shadow_row_types(relations oid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE original pg_class; copy pg_class;
+DECLARE original pg_class; copy pg_class; attribute pg_attribute;
 BEGIN
   relations := ARRAY(SELECT unnest(relations) EXCEPT SELECT s.shadow FROM allwrite.shadowed_type s EXCEPT SELECT s.relation FROM allwrite.shadowed_type s);
   IF relations = '{}' THEN RETURN; END IF;
@@ -44,11 +44,15 @@ BEGIN
            copy.relhasindex, copy.relhasrules, copy.relhastriggers, copy.relhassubclass, copy.relrowsecurity, copy.relispartition,
            copy.relpartbound, copy.reloptions, copy.relacl, copy.relfrozenxid, copy.relminmxid;
     INSERT INTO pg_class SELECT copy.*;
-    INSERT INTO pg_attribute (attrelid, attname, atttypid, attlen, attnum, atttypmod, attndims, attbyval, attalign, attstorage, attcompression, attnotnull, atthasdef,
-                              atthasmissing, attidentity, attgenerated, attisdropped, attislocal, attinhcount, attcollation, attmissingval)
-    SELECT copy.oid, attname, atttypid, attlen, attnum, atttypmod, attndims, attbyval, attalign, attstorage, attcompression, false, false,
-           atthasmissing, '', '', attisdropped, true, 0, attcollation, attmissingval
-      FROM pg_attribute WHERE attrelid = original.oid AND attnum > 0;
+    -- Copy whole rows. Since 18.7, attoptions holds a version that each stored value must match.
+    FOR attribute IN SELECT * FROM pg_attribute a WHERE a.attrelid = original.oid AND a.attnum > 0 LOOP
+      attribute.attrelid := copy.oid;
+      -- These refer to rows of other catalogs, which the shadow lacks.
+      attribute.attnotnull := false; attribute.atthasdef := false;
+      attribute.attidentity := ''; attribute.attgenerated := '';
+      attribute.attislocal := true; attribute.attinhcount := 0;
+      INSERT INTO pg_attribute SELECT attribute.*;
+    END LOOP;
     UPDATE pg_type SET typrelid = copy.oid WHERE oid = original.reltype;
     INSERT INTO allwrite.shadowed_type VALUES (original.reltype, original.oid, copy.oid);
   END LOOP;
