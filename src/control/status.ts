@@ -41,6 +41,8 @@ export interface NodeStatus {
   readonly instance?: string
   readonly agentPid: number | null
   readonly postgresPid: number | null
+  /** The version of the node's server, such as `18.6`. Absent until the node has reported it. */
+  readonly postgresVersion?: string
   readonly sessions: number
   /** If true, new sessions go to other nodes, and each existing session closes when its transaction ends. */
   readonly draining: boolean

@@ -2,7 +2,7 @@ import { deepEqual, equal, match, rejects } from 'node:assert/strict'
 import { chmodSync, mkdirSync, readdirSync, utimesSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, test } from 'node:test'
-import { condaForgeBinDir, installPostgres } from './bundled-postgres.ts'
+import { condaForgeBinDir, condaForgeReleases, installPostgres } from './bundled-postgres.ts'
 import { createTestDirectory } from './testing/test-directory.ts'
 
 const { PATH } = process.env
@@ -11,11 +11,11 @@ afterEach(() => {
 })
 
 /** Creates a fake micromamba. It writes `postgres`, runs the shell commands in `words`, and then writes `initdb`. */
-function fakeInstaller(folder: string, words: string): string[] {
+function fakeInstaller(folder: string, words: string, version = '18.7'): string[] {
   const bin = join(folder, 'bin')
   mkdirSync(bin, { recursive: true })
   const script = `#!/bin/sh
-    mkdir "$4/bin" && printf '#!/bin/sh\\n' > "$4/bin/postgres" && chmod 755 "$4/bin/postgres"
+    mkdir "$4/bin" && printf '#!/bin/sh\\necho "(PostgreSQL) ${version}"' > "$4/bin/postgres" && chmod 755 "$4/bin/postgres"
     ${words}
     cp "$4/bin/postgres" "$4/bin/initdb"`
   writeFileSync(join(bin, 'micromamba'), script, { mode: 0o755 })
@@ -32,7 +32,7 @@ test('concurrent installations result in one PostgreSQL, and the next start need
   match(told.join(), /^(installing PostgreSQL [\d.]+ from conda-forge[^,]*,[^,]*,[^,]*,?){3}$/)
   const programs = condaForgeBinDir(caches)
   deepEqual(readdirSync(programs ?? ''), ['initdb', 'postgres'])
-  equal(readdirSync(caches[0] ?? '').length, 2, 'the directory and its link')
+  equal(readdirSync(caches[0] ?? '').length, 3, 'the directory, its link and the time of the attempt')
   process.env['PATH'] = '/nowhere'
   await installPostgres((text) => told.push(text), undefined, caches)
   equal(told.length, 3)
@@ -54,7 +54,39 @@ test('a failed installation is reported in one line, is never used, and is retri
   fakeInstaller(folder.path, '')
   await installPostgres(() => undefined, undefined, caches)
   equal(condaForgeBinDir(caches)?.endsWith('/bin'), true)
-  equal(readdirSync(caches[0] ?? '').length, 2, 'the files of the killed installation are removed')
+  equal(readdirSync(caches[0] ?? '').length, 3, 'the files of the killed installation are removed')
+})
+
+test('an outdated release is replaced once a newer one is available, and is used until then', async () => {
+  using folder = createTestDirectory()
+  const caches = fakeInstaller(folder.path, '', '18.6')
+  const cache = caches[0] ?? ''
+  const start = async (): Promise<string> => {
+    const told: string[] = []
+    await installPostgres((text) => told.push(text), undefined, caches)
+    return told.join()
+  }
+  const waitForDays = (): void => readdirSync(cache).forEach((name) => utimesSync(join(cache, name), 0, 0))
+  await start()
+  const outdated = condaForgeBinDir(caches)
+  equal(await start(), '', 'one attempt a day')
+
+  waitForDays()
+  fakeInstaller(folder.path, 'echo "no network for $8" >&2; exit 1')
+  match(await start(), /could not install conda-forge's build of PostgreSQL 18\.7 or later.*postgresql>=18\.7/)
+  equal(condaForgeBinDir(caches), outdated)
+  equal(await start(), '')
+
+  waitForDays()
+  fakeInstaller(folder.path, '', '18.10')
+  await start()
+  deepEqual(
+    condaForgeReleases(caches).map(({ version }) => version),
+    ['18.10', '18.6'],
+    'running clusters keep their binaries',
+  )
+  waitForDays()
+  equal(await start(), '')
 })
 
 test('cancelling the start cancels the installation', async () => {
@@ -64,7 +96,7 @@ test('cancelling the start cancels the installation', async () => {
     installPostgres(() => undefined, AbortSignal.timeout(100), caches),
     /cancelled/,
   )
-  deepEqual(readdirSync(caches[0] ?? ''), [])
+  deepEqual(readdirSync(caches[0] ?? ''), ['.postgresql-18.attempt'])
 })
 
 test('binaries in a directory that other users can write to are not used', async () => {

@@ -8,29 +8,49 @@ import { execFile } from 'node:child_process'
 import { basename, join } from 'node:path'
 import { promisify } from 'node:util'
 import { AllwriteError } from '../core/errors.ts'
-import { findInstaller, installPackage, installedBinDir, installFailureReason } from './conda-forge.ts'
-import type { CondaForgePackage } from './conda-forge.ts'
+import {
+  findInstaller,
+  installPackage,
+  installedReleases,
+  installFailureReason,
+  msSinceAttempt,
+} from './conda-forge.ts'
+import type { CondaForgePackage, InstalledRelease } from './conda-forge.ts'
 import { serverIdentity } from './identity.ts'
+import { describeOutdated, secureRelease } from './releases.ts'
 
 const postgresql: CondaForgePackage = {
   name: 'postgresql',
   title: 'PostgreSQL',
-  version: '18.6',
+  version: '18',
   program: 'postgres',
   async verify(programs) {
     const identity = serverIdentity()
-    await promisify(execFile)(join(programs, 'initdb'), ['--version'], {
+    const { stdout } = await promisify(execFile)(join(programs, 'initdb'), ['--version'], {
       cwd: '/',
       ...(identity ? { uid: identity.uid, gid: identity.gid } : {}),
     })
+    const version = /\(PostgreSQL\) (18\.\d+)/.exec(stdout)?.[1]
+    if (version === undefined) throw new Error(`unexpected output of --version: ${stdout}`)
+    return version
   },
 }
 
-/** Returns the directory of conda-forge's binaries, or undefined if they are not installed. */
-export const condaForgeBinDir = (caches?: readonly string[]): string | undefined => installedBinDir(postgresql, caches)
+/** Replaces an outdated release. The cluster can start without it, so an unresponsive network may delay it only briefly. */
+const update: CondaForgePackage = { ...postgresql, constraint: `>=${secureRelease},<19.0a0`, withinMs: 90_000 }
+const updateEveryMs = 24 * 3_600_000
+
+/** Returns conda-forge's installed releases, newest first. */
+export const condaForgeReleases = (caches?: readonly string[]): InstalledRelease[] =>
+  installedReleases(postgresql, caches)
+
+/** Returns the directory of conda-forge's newest binaries, or undefined if none are installed. */
+export const condaForgeBinDir = (caches?: readonly string[]): string | undefined =>
+  condaForgeReleases(caches)[0]?.binDir
 
 /**
- * Installs conda-forge's PostgreSQL unless it is present or there is no installer. A failure is only reported.
+ * Installs conda-forge's newest PostgreSQL if there is an installer, and no release or only an outdated one is installed.
+ * An update is attempted at most once a day. A failure is only reported.
  * @throws AllwriteError cancelled
  */
 export async function installPostgres(
@@ -38,15 +58,17 @@ export async function installPostgres(
   signal?: AbortSignal,
   caches?: readonly string[],
 ): Promise<void> {
-  if (condaForgeBinDir(caches) !== undefined) return
+  const [installed] = condaForgeReleases(caches)
+  if (installed && (!describeOutdated(installed.version) || msSinceAttempt(update, caches) < updateEveryMs)) return
   const installer = findInstaller()
   if (installer === undefined) return
   try {
-    await installPackage(postgresql, installer, onProgress, signal, caches)
+    await installPackage(installed ? update : postgresql, installer, onProgress, signal, caches)
   } catch (thrown) {
     if (signal?.aborted) throw new AllwriteError('cancelled', 'the installation of PostgreSQL was cancelled')
+    const what = installed ? `PostgreSQL ${secureRelease} or later` : 'PostgreSQL'
     onProgress(
-      `${basename(installer)} could not install conda-forge's build of PostgreSQL. ${installFailureReason(thrown)}`,
+      `${basename(installer)} could not install conda-forge's build of ${what}. ${installFailureReason(thrown)}`,
     )
   }
 }

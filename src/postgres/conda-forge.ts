@@ -18,16 +18,19 @@ import {
   mkdirSync,
   mkdtempSync,
   readdirSync,
+  readlinkSync,
   realpathSync,
   rmSync,
   statSync,
   symlinkSync,
+  writeFileSync,
 } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import { promisify } from 'node:util'
 import { packageRoot } from '../installation/paths.ts'
 import { findInaccessibleDirectory, serverIdentity } from './identity.ts'
 import { findInPath, isAccessible } from './path.ts'
+import { compareReleases } from './releases.ts'
 import { privateDir } from './runtime-dir.ts'
 import { systemCode, errorTextOf } from './system-error.ts'
 
@@ -36,15 +39,19 @@ export interface CondaForgePackage {
   readonly name: string
   /** The display name. */
   readonly title: string
-  /** Each version has its own directory, so running clusters keep theirs. */
+  /** A release, or a series such as `18` for its newest release. Each release has its own directory. */
   readonly version: string
+  /** The versions that the installer may choose, as a conda constraint. By default, those that `version` names. */
+  readonly constraint?: string
+  /** The time limit of the installation, in ms. */
+  readonly withinMs?: number
   /** A binary that the installed package must contain. */
   readonly program: string
   /**
    * Runs a binary as a test. It fails if a library is missing, or if the user that will run it cannot access the
-   * directory.
+   * directory. If `version` is a series, it returns the installed release.
    */
-  readonly verify: (programs: string) => Promise<void>
+  readonly verify: (programs: string) => Promise<string | void>
 }
 
 /** The supported installers, which all take the same arguments. */
@@ -55,14 +62,35 @@ const installMsMax = 10 * 60_000
 /** The remains of an interrupted installation are deleted once they are this old. */
 const unfinishedMsMax = 60 * 60_000
 
-/** Returns the directory of the installed binaries, or undefined if the package is not installed. */
-export function installedBinDir(wanted: CondaForgePackage, caches = cacheFolders()): string | undefined {
-  for (const cache of caches) {
-    const programs = join(cache, folderOf(wanted), 'bin')
-    if (isTrusted(cache) && isAccessible(join(programs, wanted.program), constants.X_OK)) return realpathSync(programs)
-  }
-  return undefined
+export interface InstalledRelease {
+  readonly version: string
+  readonly binDir: string
 }
+
+/** Returns the installed releases of the package, newest first. */
+export function installedReleases(wanted: CondaForgePackage, caches = cacheFolders()): InstalledRelease[] {
+  const folder = folderOf(wanted)
+  const releasesIn = (cache: string): InstalledRelease[] =>
+    readdirSync(cache)
+      .filter((name) => name.startsWith(folder) && /^(\.\d+)?$/.test(name.slice(folder.length)))
+      .filter((name) => isAccessible(join(cache, name, 'bin', wanted.program), constants.X_OK))
+      .map((name) => ({ version: name.slice(wanted.name.length + 1), binDir: realpathSync(join(cache, name, 'bin')) }))
+  return caches
+    .filter((cache) => isTrusted(cache) && isAccessible(cache, constants.R_OK))
+    .flatMap(releasesIn)
+    .toSorted((one, other) => compareReleases(other.version, one.version))
+}
+
+/** Returns the directory of the newest installed binaries, or undefined if the package is not installed. */
+export const installedBinDir = (wanted: CondaForgePackage, caches?: readonly string[]): string | undefined =>
+  installedReleases(wanted, caches)[0]?.binDir
+
+/** Returns the time since an installation of the package was last attempted, in ms. */
+export const msSinceAttempt = (wanted: CondaForgePackage, caches = cacheFolders()): number =>
+  Date.now() -
+  Math.max(0, ...caches.map((cache) => statSync(attemptFile(wanted, cache), { throwIfNoEntry: false })?.mtimeMs ?? 0))
+
+const attemptFile = (wanted: CondaForgePackage, cache: string): string => join(cache, `.${folderOf(wanted)}.attempt`)
 
 /** Returns the path of the user's package installer, or undefined if there is none. */
 export const findInstaller = (): string | undefined => installers.map(findInPath).find((path) => path !== undefined)
@@ -77,9 +105,8 @@ export async function installPackage(
 ): Promise<void> {
   const cache = writableCache(caches)
   const { title, version } = wanted
-  onProgress(
-    `installing ${title} ${version} from conda-forge, once for all clusters, in "${join(cache, folderOf(wanted))}"`,
-  )
+  writeFileSync(attemptFile(wanted, cache), `${new Date().toISOString()}\n`)
+  onProgress(`installing ${title} ${version} from conda-forge, once for all clusters, in "${cache}"`)
   await install(wanted, installer, cache, signal)
 }
 
@@ -96,20 +123,20 @@ async function install(
   const prefix = mkdtempSync(join(cache, `${folderName}-`))
   try {
     chmodSync(prefix, 0o755) // if Allwrite runs as root, the server runs as another user
-    const wantedVersion = `${wanted.name}=${wanted.version}`
+    const wantedVersion = wanted.name + (wanted.constraint ?? `=${wanted.version}`)
     const words = ['create', '-y', '-p', prefix, '--override-channels', '-c', 'conda-forge', wantedVersion]
     // A stricter umask could deny access to the server's user.
     await promisify(execFile)('/bin/sh', ['-c', 'umask 022; exec "$0" "$@"', installer, ...words], {
       cwd: '/',
       env: { ...process.env, HOME: homeFor(cache) },
-      timeout: installMsMax,
+      timeout: wanted.withinMs ?? installMsMax,
       maxBuffer: Infinity,
       ...(signal ? { signal } : {}),
     })
-    await wanted.verify(join(prefix, 'bin'))
+    const version = (await wanted.verify(join(prefix, 'bin'))) ?? wanted.version
     // A power failure must not leave the link without the files.
     await promisify(execFile)('sync', ['-f', prefix]).catch(() => undefined)
-    publish(prefix, join(cache, folderName))
+    publish(prefix, join(cache, folderOf({ ...wanted, version })))
   } catch (thrown) {
     // An installer that was sent a signal may still be writing.
     rmSync(prefix, { recursive: true, force: true, maxRetries: 5 })
@@ -127,13 +154,17 @@ function publish(prefix: string, link: string): void {
   }
 }
 
-/** Deletes the remains of killed installations, and a dangling link. */
+/** Deletes the remains of killed installations, and dangling links. */
 function removeUnfinished(cache: string, folderName: string): void {
-  for (const name of readdirSync(cache).filter((found) => found.startsWith(`${folderName}-`))) {
+  const entries = readdirSync(cache, { withFileTypes: true }).filter(({ name }) => name.startsWith(folderName))
+  const links = entries.filter((entry) => entry.isSymbolicLink()).map(({ name }) => join(cache, name))
+  const published = links.map((link) => basename(readlinkSync(link)))
+  for (const { name } of entries.filter((entry) => entry.isDirectory() && /-[a-z\d]{6}$/i.test(entry.name))) {
     const path = join(cache, name)
-    if (Date.now() - statSync(path).mtimeMs > unfinishedMsMax) rmSync(path, { recursive: true, force: true })
+    if (!published.includes(name) && Date.now() - statSync(path).mtimeMs > unfinishedMsMax)
+      rmSync(path, { recursive: true, force: true })
   }
-  if (!existsSync(join(cache, folderName))) rmSync(join(cache, folderName), { force: true })
+  for (const link of links) if (!existsSync(link)) rmSync(link, { force: true })
 }
 
 /**

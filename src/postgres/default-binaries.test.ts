@@ -60,6 +60,10 @@ test('a new cluster prefers an installed PostgreSQL 18 to the npm package, whose
   equal((await machine.choose())[0], distribution)
   machine.install('cache/postgresql-18.6/bin', '18.6')
   deepEqual(await machine.choose(), [null, ''])
+  machine.install('opt', '18.10')
+  equal((await machine.choose())[0], linked, 'the newest release wins')
+  machine.runWith(join(root.path, 'cache/postgresql-18.6/bin'))
+  equal((await machine.choose())[0], null, 'existing data stays on conda-forge’s build')
 })
 
 test('existing data moves to an installed PostgreSQL only on request, and then stays there', async () => {

@@ -1,6 +1,6 @@
 /**
  * Chooses the PostgreSQL binaries if the user names none: conda-forge's build, then a PostgreSQL that is installed on the
- * machine, and then the npm package.
+ * machine, and then the npm package. New data gets the newest release among the first two.
  *
  * Builds differ in their ICU version and their extensions. Existing data therefore stays on an installed PostgreSQL, and
  * moves to one only if the user requests it.
@@ -10,9 +10,10 @@
 import { readFileSync, realpathSync, statSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { locateBinaries, supportedMajor, type PostgresBinaries } from './binaries.ts'
-import { condaForgeBinDir, installPostgres } from './bundled-postgres.ts'
+import { condaForgeReleases, installPostgres } from './bundled-postgres.ts'
 import { findInaccessibleDirectory, serverIdentity } from './identity.ts'
 import { findAllInPath } from './path.ts'
+import { compareReleases } from './releases.ts'
 
 export interface DefaultBinariesOptions {
   /** The data directories that will use the binaries. They need not exist. */
@@ -40,9 +41,8 @@ export async function chooseDefaultBinaries(options: DefaultBinariesOptions): Pr
   const { dataDirs = [], onProgress, signal, caches, directories = distributionDirectories } = options
   const last = findLastServer(dataDirs)
   const servers = [...directories.map((directory) => join(directory, 'postgres')), ...findAllInPath('postgres')]
-  const candidates = [...new Set(servers.flatMap(realPathOf))].filter(
-    (one) => dirname(one) !== condaForgeBinDir(caches),
-  )
+  const provided = condaForgeReleases(caches).map(({ binDir }) => binDir)
+  const candidates = [...new Set(servers.flatMap(realPathOf))].filter((one) => !provided.includes(dirname(one)))
   const use = ({ postgres, version }: PostgresBinaries): string => {
     onProgress(`using PostgreSQL ${version} from "${dirname(postgres)}"`)
     return dirname(postgres)
@@ -51,9 +51,12 @@ export async function chooseDefaultBinaries(options: DefaultBinariesOptions): Pr
   const previous = await findUsable(candidates.filter((one) => one === last))
   if (previous !== undefined) return use(previous)
   await installPostgres(onProgress, signal, caches)
-  if (condaForgeBinDir(caches) !== undefined) return null
-  const installed = await findUsable(candidates)
+  const [conda] = condaForgeReleases(caches)
   const hasData = dataDirs.some((dataDir) => modifiedMs(join(dataDir, 'PG_VERSION')) > 0)
+  if (conda !== undefined && hasData) return null
+  const installed = await findUsable(candidates)
+  if (conda !== undefined)
+    return installed !== undefined && compareReleases(installed.version, conda.version) > 0 ? use(installed) : null
   if (installed !== undefined && !hasData) return use(installed)
   const advice =
     installed === undefined
@@ -73,15 +76,16 @@ export function describeBinariesChange(
   return `the PostgreSQL binaries change from "${dirname(last)}" to "${dirname(postgres)}"; if their collations differ, each node rebuilds the affected indexes`
 }
 
-/** Returns the first server that is a release of the supported major version, and that the server's OS user can reach. */
+/** Returns the newest server that is a release of the supported major version, and that the server's OS user can reach. */
 async function findUsable(servers: readonly string[]): Promise<PostgresBinaries | undefined> {
   const identity = serverIdentity()
+  const usable: PostgresBinaries[] = []
   for (const server of servers) {
     if (identity && findInaccessibleDirectory(server, identity) !== undefined) continue
     const binaries = await locateBinaries(dirname(server)).catch(() => undefined)
-    if (binaries !== undefined && /^\d+\.\d+/.test(binaries.version)) return binaries
+    if (binaries !== undefined && /^\d+\.\d+/.test(binaries.version)) usable.push(binaries)
   }
-  return undefined
+  return usable.toSorted((one, other) => compareReleases(other.version, one.version))[0]
 }
 
 /** Returns the real path of the `postgres` that was last started on any of the directories, as PostgreSQL records it. */

@@ -319,6 +319,7 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
         lagBytes: last?.lagBytes ?? 0,
         agentPid: child.pid ?? null,
         postgresPid: child.pid === undefined ? null : postgresPid,
+        ...(last?.postgresVersion !== undefined && { postgresVersion: last.postgresVersion }),
         sessions: last?.sessions ?? 0,
         draining,
         dataDir: paths.pgData(id),

@@ -22,7 +22,12 @@
  */
 import { existsSync } from 'node:fs'
 import { AllwriteError } from '../../core/errors.ts'
-import { chooseDefaultBinaries, describeBinariesChange, locateBinaries } from '../../postgres/index.ts'
+import {
+  chooseDefaultBinaries,
+  describeBinariesChange,
+  describeOutdated,
+  locateBinaries,
+} from '../../postgres/index.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
 import { hasTemplate, makeClusterDir, openClusterDir, pathsOf } from '../data-dir/cluster-dir.ts'
 import type { Reporter } from '../events.ts'
@@ -128,7 +133,7 @@ async function startLocked(
   options = { ...options, pgBin: options.pgBin ?? (await chooseDefaultBinaries({ dataDirs, onProgress, signal })) }
   const binaries = await locateBinaries(options.pgBin)
   const binariesChange = kept === undefined ? describeBinariesChange(dataDirs, binaries) : undefined
-  if (binariesChange !== undefined) onProgress(binariesChange)
+  for (const text of [binariesChange, describeOutdated(binaries.version)]) if (text !== undefined) onProgress(text)
   await checkSettings(dir, options.pgBin)
   if (hasTemplate(cluster.file)) {
     if (cluster.isNew && !existsSync(pathsOf(dir).template))

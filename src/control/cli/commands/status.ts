@@ -16,6 +16,7 @@ import { readClusterFile, readSecrets } from '../../data-dir/cluster-dir.ts'
 import { requestSupervisor } from '../../ipc/control-client.ts'
 import { hidePassword, wantsColor } from '../../events.ts'
 import { fieldsOf } from '../../json.ts'
+import { describeOutdated } from '../../../postgres/releases.ts'
 import { quorumWarnings } from '../../machines/quorum.ts'
 import type { RegionStatus } from '../../regions/index.ts'
 import { peerTokenName } from '../../remote-proxy/token.ts'
@@ -249,6 +250,9 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
       (status.completeCopies !== undefined && copyWarning(status.machines ?? [])) || [],
       ...quorumWarnings(status.machines ?? []),
       status.clusterVersion?.problem ?? [],
+      ...new Set(
+        status.nodes.flatMap(({ postgresVersion }) => (postgresVersion && describeOutdated(postgresVersion)) ?? []),
+      ),
     ]
       .flat()
       .map((warning) => paint.yellow(`warning: ${warning}`)),
