@@ -223,3 +223,17 @@ test('a cancelled start leaves no process', async () => {
   await rejects(startPostgres({ ...options, signal: cancel.signal }), /cancelled/)
   deepEqual(processesOf(options.dataDir), [])
 })
+
+test('a start waits for as long as recovery makes progress, and fails if it hangs', async () => {
+  const node = await newNode()
+  // A standby without hot_standby accepts no connection until it is promoted.
+  const recover = (restore_command: string) => {
+    writeFileSync(join(node.dataDir, 'standby.signal'), '')
+    const settings = { ...node.settings, restore_command, hot_standby: 'off', wal_retrieve_retry_interval: '10ms' }
+    return startPostgres({ ...node, settings, stalledMsMax: 1_000 })
+  }
+  await rejects(recover('exec sleep 600'), /PostgreSQL is not responding/)
+  const promote = 'touch promote; kill -USR1 $(head -1 postmaster.pid)'
+  await using server = await recover(`echo >> attempts; [ $(wc -l < attempts) = 400 ] && { ${promote}; }; exit 1`)
+  ok(processesOf(node.dataDir).includes(server.pid))
+})

@@ -20,6 +20,7 @@ import {
 } from './leftover-server.ts'
 import { logBytesMax } from './log-rotation.ts'
 import { probe } from './probe.ts'
+import { processCommand, processCpuMs } from './proc.ts'
 import { socketPathBytesMax } from './runtime-dir.ts'
 
 /**
@@ -51,8 +52,8 @@ export interface PostgresOptions {
   readonly logFile: string
   /** Called once when the server has exited, for any reason. */
   readonly onExit?: (exit: PostgresExit) => void
-  /** How long the server may take to accept its first connection, including crash recovery, in ms. */
-  readonly readyWithinMs?: number
+  /** The start fails if the server's recovery makes no progress in a period of this length, in ms. */
+  readonly stalledMsMax?: number
   readonly signal?: AbortSignal
 }
 
@@ -197,18 +198,35 @@ function launch(options: PostgresOptions): Started {
 }
 
 async function whenReady(options: PostgresOptions, started: Started): Promise<undefined | 'ended' | 'silent'> {
-  const deadline = performance.now() + (options.readyWithinMs ?? 600_000)
+  const { stalledMsMax = 600_000 } = options
+  let deadline = performance.now() + stalledMsMax
+  let workedMs = 0
   const socket = socketPath(options.socketDir, options.port)
   for (let waitMs = 5; ; waitMs = Math.min(waitMs * 1.5, 100)) {
     if (started.ended()) {
       await started.exited
       return 'ended'
     }
-    if (options.signal?.aborted || performance.now() > deadline) return 'silent'
+    if (options.signal?.aborted) return 'silent'
+    if (performance.now() > deadline) {
+      const before = workedMs
+      workedMs = recoveryCpuMs(options.dataDir)
+      if (Math.abs(workedMs - before) < progressCpuMsMin) return 'silent'
+      deadline = performance.now() + stalledMsMax
+    }
     if ((await probe(socket)) === 'ready' && !started.ended()) return undefined
     await Promise.race([delay(waitMs), started.exited])
   }
 }
+
+/** An idle checkpointer uses less CPU time than this between two checks, in ms. */
+const progressCpuMsMin = 2
+
+/** Returns the CPU time of the processes that replay the WAL and write the checkpoint that ends recovery, in ms. */
+const recoveryCpuMs = (dataDir: string): number =>
+  processesOf(dataDir)
+    .filter((pid) => /: (startup|checkpointer)\b/.test(processCommand(pid)[0] ?? ''))
+    .reduce((sum, pid) => sum + (processCpuMs(pid) ?? 0), 0)
 
 async function endStarted(options: PostgresOptions, started: Started): Promise<void> {
   if (started.ended()) return
