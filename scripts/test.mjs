@@ -142,12 +142,13 @@ async function runFiles(files, { runDir, node, retries, onResult }) {
   const results = []
   const run = (queue, env) => drain(queue, { root, node, results, env, onResult })
   const { source, shared, own, alone } = queuesOf(files, secondsOf)
-  // XDG_RUNTIME_DIR would override TMPDIR, whose effect a test in src/ checks. These tests connect to no other host,
+  // RUNTIME_DIRECTORY would override TMPDIR, whose effect a test in src/ checks. These tests connect to no other host,
   // and most of them take less time than Node.js needs to load extra certificates.
-  const sourceEnv = { TMPDIR: runDir, XDG_RUNTIME_DIR: undefined, NODE_EXTRA_CA_CERTS: undefined }
+  const sourceEnv = { TMPDIR: runDir, RUNTIME_DIRECTORY: undefined, NODE_EXTRA_CA_CERTS: undefined }
   await Promise.all([run(source, sourceEnv), run(source, sourceEnv)])
   // Cluster tests keep their TMPDIR, because they save the history of a failed workload there.
-  process.env.XDG_RUNTIME_DIR = runDir
+  // Releases up to 0.5.0 have their sockets in XDG_RUNTIME_DIR.
+  process.env.RUNTIME_DIRECTORY = process.env.XDG_RUNTIME_DIR = runDir
   await Promise.all([
     run(own),
     withSharedCluster(shared, run)

@@ -58,7 +58,10 @@ function runtimePath(dir: string): string {
     .digest('hex')
     .slice(0, 12)
   const identity = serverIdentity()
-  const bases = [process.env['XDG_RUNTIME_DIR'], tmpdir(), '/tmp']
+  // systemd sets RUNTIME_DIRECTORY for a service. It deletes XDG_RUNTIME_DIR when the user logs out.
+  const { RUNTIME_DIRECTORY, XDG_RUNTIME_DIR } = process.env
+  const endsAtLogout = Boolean(XDG_RUNTIME_DIR) && `${tmpdir()}/`.startsWith(join(XDG_RUNTIME_DIR ?? '', '/'))
+  const bases = [RUNTIME_DIRECTORY?.split(':')[0], endsAtLogout ? undefined : tmpdir(), '/tmp']
   for (const base of bases) {
     if (base === undefined || !base.startsWith('/')) continue
     const path = join(base, `allwrite-${hash}`)
@@ -69,7 +72,7 @@ function runtimePath(dir: string): string {
   }
   throw new AllwriteError('configuration', 'could not find a directory for sockets', {
     detail: `Tried ${bases.filter(Boolean).join(', ')}. Each path is too long, does not exist, or is not accessible to the server's user.`,
-    hint: 'Set TMPDIR or XDG_RUNTIME_DIR to a short path such as /tmp.',
+    hint: 'Set TMPDIR to a short path such as /tmp.',
   })
 }
 

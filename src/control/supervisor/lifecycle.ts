@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { existsSync } from 'node:fs'
 import { setImmediate as nextTick } from 'node:timers/promises'
 import { deferred } from '../../core/deferred.ts'
 import { AllwriteError } from '../../core/errors.ts'
@@ -30,6 +31,8 @@ export class Lifecycle {
   #state: ClusterStatus['state'] = 'starting'
   #stopping: Promise<void> | undefined
   #isHandedOver = false
+  /** Set if the supervisor has stopped the cluster by itself. */
+  #failure: AllwriteError | undefined
 
   constructor(parts: LiveClusterParts, services: Services) {
     this.#parts = parts
@@ -40,12 +43,25 @@ export class Lifecycle {
     return this.#state
   }
 
+  /** @throws AllwriteError if the supervisor had to stop the cluster */
   get stopped(): Promise<Successor | undefined> {
     return this.#stopped.promise
   }
 
   markUp(): void {
     this.#state = 'up'
+  }
+
+  /** Stops the cluster if its sockets were deleted. Open connections would keep working, but no new one could be made. */
+  checkSockets(): void {
+    const { runtime } = this.#parts
+    if (this.#state !== 'up' || existsSync(runtime)) return
+    this.#failure = new AllwriteError('unavailable', `the cluster has stopped, because "${runtime}" was deleted`, {
+      detail: 'That directory held the sockets of its processes. No data is lost.',
+      hint: 'Start the cluster again.',
+    })
+    this.#stopped.promise.catch(() => undefined)
+    this.stop().catch(this.#stopped.reject)
   }
 
   stop(): Promise<void> {
@@ -89,7 +105,8 @@ export class Lifecycle {
     clearOperatorState(cluster.dir)
     await lock[Symbol.asyncDispose]()
     report({ event: 'stopped' })
-    this.#stopped.resolve(undefined)
+    if (this.#failure === undefined) this.#stopped.resolve(undefined)
+    else this.#stopped.reject(this.#failure)
   }
 
   async kill(): Promise<void> {

@@ -209,6 +209,7 @@ class ClusterServices {
 
   #poll(): void {
     const { machines, journalWatch } = this.#parts
+    this.#lifecycle.checkSockets()
     machines.regions.observe()
     this.#reports.observeJournalEnd()
     const isGivenUp = journalWatch.isGivenUp && machines.others.length > 0

@@ -330,6 +330,14 @@ test('a cancelled start stops the processes that it started', async () => {
   equal(existingRuntimeDir(options.dir), undefined)
 })
 
+test('a cluster whose sockets are deleted stops with an error, instead of serving only its open connections', async () => {
+  const supervisor = await startSupervisor({ ...options, nodes: 1 }, programs, report)
+  const pid = agentPid(supervisor, 1) ?? 0
+  rmSync(existingRuntimeDir(options.dir) ?? '', { recursive: true })
+  await rejects(supervisor.stopped, /the cluster has stopped, because ".*" was deleted/)
+  equal(processAlive(pid), false)
+})
+
 test('an agent that ignores the request to stop is eventually killed', { timeout: 60_000 }, async () => {
   const supervisor = await startSupervisor({ ...options, nodes: 1 }, programs, report)
   writeFileSync(join(pathsOf(options.dir).node(1), 'deaf'), '')
