@@ -1,5 +1,7 @@
-import { rejects } from 'node:assert/strict'
+import { equal, rejects } from 'node:assert/strict'
 import { once } from 'node:events'
+import http2 from 'node:http2'
+import { syncBuiltinESMExports } from 'node:module'
 import { createServer, type AddressInfo, type Socket } from 'node:net'
 import { test } from 'node:test'
 import { Member, statusUnavailable } from './member.ts'
@@ -36,3 +38,30 @@ test(
     await rejects(asked, { status: statusUnavailable })
   },
 )
+
+test('a connection is replaced before its stream IDs run out', async (context) => {
+  const server = http2.createServer().listen(0, '127.0.0.1')
+  server.on('stream', (stream) => {
+    stream.respond({ 'grpc-status': '0' })
+    stream.resume().end()
+  })
+  await once(server, 'listening')
+  const { connect } = http2
+  const spy = context.mock.method(http2, 'connect')
+  spy.mock.mockImplementationOnce((authority: string | URL) => {
+    const session = connect(authority)
+    // Node.js has this method, but its types lack it.
+    return session.prependOnceListener('connect', () =>
+      Reflect.get(session, 'setNextStreamID').call(session, 2 ** 31 - 11),
+    )
+  })
+  syncBuiltinESMExports()
+  const member = new Member(`127.0.0.1:${(server.address() as AddressInfo).port}`, undefined)
+  context.after(() => {
+    member.disconnect()
+    server.close()
+  })
+  for (let count = 0; count < 10; count++)
+    await member.request('Maintenance/Status', Buffer.alloc(0), new AbortController().signal)
+  equal(spy.mock.callCount(), 2)
+})

@@ -56,6 +56,12 @@ const windowBytes = 8 * 1024 * 1024
  */
 const reachMsMax = 1_000
 
+/**
+ * A connection is replaced after this stream ID. IDs end at 2^31 (RFC 9113, 5.1.1), and Node.js then fails every request
+ * without closing the connection.
+ */
+const streamIdMax = 2 ** 30
+
 /** The size of the prefix before each message: u8 compression flag and u32 length. */
 const prefixBytes = 5
 
@@ -70,6 +76,8 @@ export class Member {
   readonly name: string
   readonly tls: EtcdAddress['tls']
   #session: ClientHttp2Session | undefined
+  /** The ID of the connection's newest stream. */
+  #streamId = 0
 
   constructor(name: string, tls: EtcdAddress['tls']) {
     this.name = name
@@ -117,7 +125,10 @@ export class Member {
    * Sends a request. After the stream has ended, `outcome` returns its error, if any. `stop` detaches the abort signal.
    */
   #send(method: string, request: Buffer, signal: AbortSignal): Sent {
+    // The callers of the requests that are still open repeat them, as after any lost connection.
+    if (this.#streamId > streamIdMax) this.disconnect()
     const stream = this.#open(method)
+    this.#streamId = stream.id ?? 0
     let status: number = statusUnavailable
     let message = `${this.name} did not respond`
     const readStatus = ({ 'grpc-status': code, 'grpc-message': text }: IncomingHttpHeaders): void => {
