@@ -7,6 +7,7 @@
  * @module
  */
 import { execFile } from 'node:child_process'
+import { existsSync, readFileSync } from 'node:fs'
 import { basename, join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import { AllwriteError } from '../core/errors.ts'
@@ -16,7 +17,7 @@ import { findAllInPath, findInstaller, installPackage, installedBinDir } from '.
 import { installFailureReason, errorTextOf } from '../postgres/index.ts'
 import type { CondaForgePackage } from '../postgres/index.ts'
 import { readDataVersion } from './data-version.ts'
-import { dataDirOf } from './process.ts'
+import { dataDirOf, lastVersionFileOf } from './process.ts'
 
 /** conda-forge has no newer build. The journal compensates for its early responses (journal/etcd/durability.ts). */
 const fallback: CondaForgePackage = {
@@ -55,7 +56,10 @@ export const findEtcd = async (
   for (const program of wanted === null ? findAllInPath('etcd') : [resolve(wanted)]) {
     try {
       const version = await readEtcdVersion(program)
-      const refusal = unsupportedVersion(version, `"${program}"`) ?? dataMismatch(program, version, dataVersion)
+      const refusal =
+        unsupportedVersion(version, `"${program}"`) ??
+        dataMismatch(program, version, dataVersion) ??
+        unpreparedUpgrade(version, dataVersion, dir)
       if (refusal !== undefined) throw refusal
       if (isRecommended(version)) return program
       usable.push(program)
@@ -82,6 +86,31 @@ const dataMismatch = (program: string, version: string, dataVersion: string | un
     detail: `"${program}" is version ${version}, and an etcd data directory ${rule}.`,
     hint: `Install etcd ${series} or ${next}, and put it in PATH or pass it with --etcd-bin.`,
   })
+}
+
+/** Earlier 3.5 releases can keep two differing lists of members, so that 3.6 fails to start or brings removed ones back. */
+const preparesFor36 = '3.5.26'
+
+const unpreparedUpgrade = (
+  version: string,
+  dataVersion: string | undefined,
+  dir: string | undefined,
+): AllwriteError | undefined => {
+  if (dir === undefined || seriesOf(dataVersion ?? '') !== '3.5' || seriesOf(version) !== '3.6') return undefined
+  const file = lastVersionFileOf(dir)
+  const last = existsSync(file) ? readFileSync(file, 'utf8') : undefined
+  if (last !== undefined && compareVersions(last, preparesFor36) >= 0) return undefined
+  return new AllwriteError(
+    'configuration',
+    `etcd ${version} cannot upgrade this data before etcd ${preparesFor36} has opened it`,
+    {
+      detail:
+        last === undefined
+          ? 'The release that last opened the data is not recorded.'
+          : `etcd ${last} last opened the data.`,
+      hint: `Start each machine once with etcd ${preparesFor36} or a later 3.5, and then upgrade to 3.6.`,
+    },
+  )
 }
 
 /** @param reason why no program in PATH is used */

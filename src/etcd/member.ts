@@ -29,7 +29,7 @@ import type { Bootstrap, MemberSettings } from './command-line.ts'
 import { readEtcdVersion } from './find.ts'
 import { ProcessSupervisor } from './process-supervisor.ts'
 import type { MemberList, MemberStatus } from './messages.ts'
-import { dataDirOf, stopEtcdProcess, findEtcdProcess } from './process.ts'
+import { dataDirOf, stopEtcdProcess, findEtcdProcess, lastVersionFileOf } from './process.ts'
 
 export interface MemberOptions extends MemberSettings {
   /** The member's directory. It is created if missing. */
@@ -98,6 +98,7 @@ export const openEtcdMember = (options: MemberOptions): LocalEtcdMember => {
       return answerOf(own, signal)
     })
     note(status.cluster, status.id)
+    replaceFileSync(lastVersionFileOf(dir), version)
     supervisor.ready()
     if (!isRecommended(version)) {
       notify(

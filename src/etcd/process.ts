@@ -17,6 +17,9 @@ const stopMsMax = 10_000
 /** Returns etcd's own data directory inside a member's directory. */
 export const dataDirOf = (dir: string): string => join(dir, 'data')
 
+/** Returns the file that holds the version of the last etcd that has served from a member's directory. */
+export const lastVersionFileOf = (dir: string): string => join(dir, 'last-version')
+
 /** Returns the process that uses `data` (a real path), if there is one. */
 export const findEtcdProcess = (data: string): FoundProcess | undefined =>
   findProcess((command) => command.includes(`--data-dir=${data}`))
