@@ -15,6 +15,7 @@
  */
 import { deferred } from '../core/deferred.ts'
 import { AllwriteError, assert } from '../core/errors.ts'
+import { anySignal } from '../journal/cancel.ts'
 import { nodeId, position as toPosition, type Position } from '../core/ids.ts'
 import { createRetentionPin } from '../node/join/retention-pin.ts'
 import { openArchiveWriter, type ArchiveWriter } from './archive/writer.ts'
@@ -74,8 +75,9 @@ export const followJournal = async (requested: BackupOptions): Promise<void> => 
     report().catch(failure.reject)
   }, flushMs)
   options.onProgress(`following the journal from position ${next}`)
+  using linked = anySignal(options.signal, ending.signal)
   try {
-    const signal = AbortSignal.any([options.signal, ending.signal])
+    const { signal } = linked
     await Promise.race([copyEntries({ ...options, signal }, writer, backlog), failure.promise])
     await writer.flush()
     await recording

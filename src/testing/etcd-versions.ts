@@ -11,6 +11,8 @@ import { delaySystemCalls, needsStrace } from './slow-disk.ts'
 import { missing } from './tools.ts'
 
 export { findEtcd } from '../etcd/index.ts'
+export { EtcdLog } from '../journal/etcd/log.ts'
+export { Message } from '../journal/etcd/protobuf.ts'
 
 /** For node:test's `skip`. */
 export const needsOldEtcd: string | false = missing('micromamba') || needsStrace

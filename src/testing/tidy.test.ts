@@ -103,6 +103,11 @@ test('the type any is not used', () => {
   deepEqual(found, [])
 })
 
+test('signals are combined by journal/cancel.ts, because the built-in way leaks and loses timeouts on Node.js 20', () => {
+  const found = sources.filter(({ text }) => /AbortSignal\s*\.any\(/.test(text)).map(({ path }) => path)
+  deepEqual(found, [])
+})
+
 test('no unfinished work is marked in the source', () => {
   // Written so that this line is not found.
   const marks = /\b(?:TO[D]O|FIX[M]E)\b/

@@ -1,12 +1,12 @@
 /** etcd 3.4.16, which responds before it writes its WAL if it has one voter, and the upgrade from it. */
 import assert from 'node:assert/strict'
-import { writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { after, before, describe, test } from 'node:test'
 import { needsEtcd, startEtcd } from '#testing/etcd.ts'
 import { etcdMachines } from '#testing/etcd-machines.ts'
 import { assertSameEntries, journalProcess, startAppends } from '#testing/etcd-process.ts'
-import { delayDiskWrites, findEtcd, installOldEtcd, needsOldEtcd } from '#testing/etcd-versions.ts'
+import { delayDiskWrites, EtcdLog, findEtcd, installOldEtcd, Message, needsOldEtcd } from '#testing/etcd-versions.ts'
 import { signal } from '#testing/processes.ts'
 import { until } from '#testing/wait.ts'
 
@@ -87,7 +87,29 @@ describe('etcd 3.4.16', { skip: needsEtcd || needsOldEtcd }, () => {
       message: 'etcd 3.6.4 cannot open the data of etcd 3.4',
       hint: /^Install etcd 3\.4 or 3\.5/,
     })
+
+    // Relabel the data as that of 3.5.
+    const file = join(dir, 'data/member/snap/db')
+    const data = readFileSync(file, 'latin1')
+    writeFileSync(file, data.replaceAll('clusterVersion3.4', 'clusterVersion3.5'), 'latin1')
+    await assert.rejects(find('3.6.4'), { detail: 'etcd 3.4.16 last opened the data.', hint: /3\.5\.26 or a later/ })
+    writeFileSync(join(dir, 'last-version'), '3.5.26')
+    await find('3.6.4')
+    writeFileSync(file, data, 'latin1')
+
     await machines.open(0, await findEtcd(null, assert.fail, { dir })).resume()
     assert.equal(await machines.readAt(0, 'kept'), 'yes')
+  })
+
+  test('the end of the log is read through Raft, which a replaced leader cannot do', async () => {
+    await using etcd = await startEtcd({ members: 1, bin: old.bin })
+    const never = new AbortController().signal
+    const raftIndex = async (): Promise<number> =>
+      new Message(await etcd.client.request('Maintenance/Status', Buffer.alloc(0), never)).number(5)
+    const log = new EtcdLog(etcd.client, 1, 0, never)
+    const [index, revision] = [await raftIndex(), await etcd.revision()]
+    assert.deepEqual(await log.tail(), { version: 0, isSealed: false })
+    assert.deepEqual(await log.end(), { version: 0, revision })
+    assert.ok((await raftIndex()) >= index + 2)
   })
 })

@@ -16,6 +16,7 @@
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
+import { anySignal, timeLimit } from '../../journal/cancel.ts'
 import { formatHostPort } from '../../etcd/command-line.ts'
 import { findEtcd } from '../../etcd/find.ts'
 import {
@@ -217,7 +218,8 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     if (polled === undefined) return
     const { address, members } = polled
     if (hasStarted) rejoinIfDropped(members)
-    const signal = AbortSignal.any([closing.signal, AbortSignal.timeout(answerMsMax)])
+    using limit = timeLimit(closing.signal, answerMsMax)
+    const { signal } = limit
     const all = holdersOf(await options.refreshRegistry(signal))
     const first = all.find(({ machine }) => machine === self().machine || options.isLive(machine))
     if (first?.machine !== self().machine) return
@@ -261,7 +263,8 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     if (isMember && member?.isRemoved !== true) return
     isMember = false
     attempt = new AbortController()
-    const signal = AbortSignal.any([closing.signal, attempt.signal])
+    using linked = anySignal(closing.signal, attempt.signal)
+    const { signal } = linked
     try {
       await takePart(signal)
       isMember = !signal.aborted
@@ -296,7 +299,8 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     try {
       await member.stop()
       closing.signal.throwIfAborted()
-      await member.resume(AbortSignal.any([closing.signal, AbortSignal.timeout(restartMsMax)]))
+      using limit = timeLimit(closing.signal, restartMsMax)
+      await member.resume(limit.signal)
     } catch (thrown) {
       isMember = false
       throw thrown

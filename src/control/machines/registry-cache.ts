@@ -9,6 +9,7 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import { isDeepStrictEqual } from 'node:util'
 import { AllwriteError } from '../../core/errors.ts'
+import { timeLimit } from '../../journal/cancel.ts'
 import type { PeerOptions } from '../config/options.ts'
 import { storedVersionOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
 import { currentEpoch, isNewer, isSameEpoch } from '../regions/epochs.ts'
@@ -265,8 +266,9 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
     async watch(signal) {
       while (!signal.aborted) {
         await delay(pollEveryMs, undefined, { signal })
+        using limit = timeLimit(signal, changeWithinMsMax)
         // The journal reports an etcd that does not respond.
-        await refresh(AbortSignal.any([signal, AbortSignal.timeout(changeWithinMsMax)])).catch(() => undefined)
+        await refresh(limit.signal).catch(() => undefined)
         // Publish the options only once, because another machine may set a different preferred zone later.
         if (isShared() && !isSaid && !signal.aborted) isSaid = await send().catch(() => false)
       }

@@ -12,6 +12,7 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
+import { timeLimit } from '../../journal/cancel.ts'
 import { sendSignal } from '../../postgres/index.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { machineName } from '../machines/credentials.ts'
@@ -157,7 +158,8 @@ export function createClusterSettings(host: SettingsHost): ClusterSettings {
 
   return {
     async start() {
-      await machines.shared.refresh(AbortSignal.any([signal, AbortSignal.timeout(refreshMsMax)])).catch(() => undefined)
+      using limit = timeLimit(signal, refreshMsMax)
+      await machines.shared.refresh(limit.signal).catch(() => undefined)
       await reconcileInTurn()
       // The loops are separate, so that a slow restart cannot delay new authentication rules.
       void repeat(reconcileInTurn)

@@ -29,12 +29,12 @@
  * @module
  */
 import { AllwriteError, assert } from '../../core/errors.ts'
-import { whenAborted } from '../cancel.ts'
+import { anySignal, whenAborted } from '../cancel.ts'
 import { decodeBatch, encodeBatch } from './batch.ts'
 import type { Item } from './batch.ts'
 import { EtcdError } from './member.ts'
 import type { Members } from './members.ts'
-import { compactRequest, get, put, transactionRequest, transactionResult, unchanged } from './messages.ts'
+import { compactRequest, get, put, remove, transactionRequest, transactionResult, unchanged } from './messages.ts'
 import { watchRequest, watchResponse } from './messages.ts'
 import type { KeyValue, Transaction, TransactionResult } from './messages.ts'
 
@@ -161,15 +161,29 @@ export class EtcdLog {
 
   /** Returns the current end of the log. It includes every append that was acknowledged before the call. */
   async end(): Promise<LogPoint> {
-    const { found, revision } = await this.transact({ when: [], then: [get(keys.log, { keysOnly: true })] })
+    const { found, revision } = await this.#readLatest([get(keys.log, { keysOnly: true })])
     return { version: found[0]?.[0]?.version ?? 0, revision }
   }
 
   /** Works like {@link end}, and also returns whether the log is sealed. */
   async tail(): Promise<{ readonly version: number; readonly isSealed: boolean }> {
-    const then = [get(keys.log, { keysOnly: true }), get(keys.last(this.#machine))]
-    const [[log] = [], [last] = []] = (await this.transact({ when: [], then })).found
+    const gets = [get(keys.log, { keysOnly: true }), get(keys.last(this.#machine))]
+    const [[log] = [], [last] = []] = (await this.#readLatest(gets)).found
     return { version: log?.version ?? 0, isSealed: last?.value.toString() === sealed }
+  }
+
+  /**
+   * Reads through the Raft log. Before 3.4.42, 3.5.28 and 3.6.9, a leader that was paused and has been replaced can answer a
+   * linearizable read with stale data (etcd#20418). A write in the branch that never runs makes etcd log the transaction.
+   */
+  async #readLatest(then: Transaction['then']): Promise<TransactionResult> {
+    try {
+      return await this.transact({ when: [], then, otherwise: [remove(`${prefix}unused`)] })
+    } catch (error) {
+      // A full etcd stores no appends that a read could miss.
+      if (error instanceof AllwriteError && error.code === 'journal_full') return this.transact({ when: [], then })
+      throw error
+    }
   }
 
   /**
@@ -211,7 +225,8 @@ export class EtcdLog {
     const member = this.#members.inPreferenceOrder()[0]
     assert(member !== undefined, 'an etcd cluster has at least one member')
     const { durability } = this.#members
-    const signal = AbortSignal.any([this.#watch.signal, this.#signal])
+    using linked = anySignal(this.#watch.signal, this.#signal)
+    const { signal } = linked
     try {
       for await (const message of member.listen('Watch/Watch', watchRequest(keys.log, revision), signal)) {
         const { term, ended, put: versions } = watchResponse(message)

@@ -13,6 +13,7 @@ import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import type { Archive, TableChecksums, StoredBackup } from '../../../backup/index.ts'
 import { AllwriteError } from '../../../core/errors.ts'
+import { anySignal } from '../../../journal/cancel.ts'
 import type { Position } from '../../../core/ids.ts'
 import { fieldsOf } from '../../json.ts'
 import { restoreClusterDir } from '../../data-dir/restore-cluster.ts'
@@ -155,9 +156,10 @@ async function readContents(
     onChecksums,
   }
   try {
-    await withFreeSpace(work, copy.dataBytes, (shortage) =>
-      restoreClusterDir({ ...options, signal: AbortSignal.any([signal, shortage]) }, archive, { copy, to }, command),
-    )
+    await withFreeSpace(work, copy.dataBytes, async (shortage) => {
+      using linked = anySignal(signal, shortage)
+      return await restoreClusterDir({ ...options, signal: linked.signal }, archive, { copy, to }, command)
+    })
     return found
   } finally {
     rmSync(root, { recursive: true, force: true })

@@ -10,6 +10,7 @@ import type { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { createGunzip } from 'node:zlib'
 import { callError } from '../errors.ts'
+import { anySignal } from '../../../../journal/cancel.ts'
 import { importBytesMax } from '../limits.ts'
 import type { S3Location } from '../targets.ts'
 import { describeFailure, openS3, s3Error, s3SilenceMsMax, systemCodeOf, type Credentials } from './sdk.ts'
@@ -116,7 +117,8 @@ async function* readObject({ location, credentials }: DownloadOptions, signal: A
 export async function download(options: DownloadOptions, cancelled: AbortSignal): Promise<Download> {
   const { location, file } = options
   const ended = new AbortController()
-  const chunks = readObject(options, AbortSignal.any([cancelled, ended.signal]))
+  using linked = anySignal(cancelled, ended.signal)
+  const chunks = readObject(options, linked.signal)
   try {
     return { bytes: await saveObject(chunks, file), byteOrderMark: await byteOrderMarkOf(file) }
   } catch (thrown) {
