@@ -59,7 +59,7 @@ test('a failed installation is reported in one line, is never used, and is retri
 
 test('an outdated release is replaced once a newer one is available, and is used until then', async () => {
   using folder = createTestDirectory()
-  const caches = fakeInstaller(folder.path, '', '18.6')
+  const caches = fakeInstaller(folder.path, 'mkdir "$4/conda-meta"; touch "$4/conda-meta/icu-78.3-0.json"', '18.6')
   const cache = caches[0] ?? ''
   const start = async (): Promise<string> => {
     const told: string[] = []
@@ -72,8 +72,8 @@ test('an outdated release is replaced once a newer one is available, and is used
   equal(await start(), '', 'one attempt a day')
 
   waitForDays()
-  fakeInstaller(folder.path, 'echo "no network for $8" >&2; exit 1')
-  match(await start(), /could not install conda-forge's build of PostgreSQL 18\.7 or later.*postgresql>=18\.7/)
+  fakeInstaller(folder.path, 'echo "no network for $8 $9" >&2; exit 1')
+  match(await start(), /could not install conda-forge's build of PostgreSQL 18\.7 or later.*postgresql>=18\.7.* icu=78/)
   equal(condaForgeBinDir(caches), outdated)
   equal(await start(), '')
 

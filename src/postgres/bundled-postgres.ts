@@ -5,6 +5,7 @@
  * @module
  */
 import { execFile } from 'node:child_process'
+import { existsSync, readdirSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { promisify } from 'node:util'
 import { AllwriteError } from '../core/errors.ts'
@@ -36,8 +37,19 @@ const postgresql: CondaForgePackage = {
   },
 }
 
-/** Replaces an outdated release. The cluster can start without it, so an unresponsive network may delay it only briefly. */
-const update: CondaForgePackage = { ...postgresql, constraint: `>=${secureRelease},<19.0a0`, withinMs: 90_000 }
+/**
+ * Returns the package that replaces an outdated release. It keeps the major version of ICU, because another one can
+ * change the sort order of existing data.
+ */
+function updateOf({ binDir }: InstalledRelease): CondaForgePackage {
+  const records = join(binDir, '../conda-meta')
+  const icu = (existsSync(records) ? readdirSync(records) : []).flatMap((name) => /^icu-(\d+)\./.exec(name)?.[1] ?? [])
+  const specs = [`postgresql>=${secureRelease},<19.0a0`, ...icu.map((major) => `icu=${major}`)]
+  return { ...postgresql, specs, withinMs: updateMsMax }
+}
+
+/** The cluster can start without an update, so an unresponsive network may delay it only briefly. */
+const updateMsMax = 90_000
 const updateEveryMs = 24 * 3_600_000
 
 /** Returns conda-forge's installed releases, newest first. */
@@ -59,11 +71,11 @@ export async function installPostgres(
   caches?: readonly string[],
 ): Promise<void> {
   const [installed] = condaForgeReleases(caches)
-  if (installed && (!describeOutdated(installed.version) || msSinceAttempt(update, caches) < updateEveryMs)) return
+  if (installed && (!describeOutdated(installed.version) || msSinceAttempt(postgresql, caches) < updateEveryMs)) return
   const installer = findInstaller()
   if (installer === undefined) return
   try {
-    await installPackage(installed ? update : postgresql, installer, onProgress, signal, caches)
+    await installPackage(installed ? updateOf(installed) : postgresql, installer, onProgress, signal, caches)
   } catch (thrown) {
     if (signal?.aborted) throw new AllwriteError('cancelled', 'the installation of PostgreSQL was cancelled')
     const what = installed ? `PostgreSQL ${secureRelease} or later` : 'PostgreSQL'
