@@ -175,7 +175,11 @@ const run = async (): Promise<void> => {
       saturation: sessions?.saturation,
       draining: sessions?.draining ?? false,
       pinned: sessions?.pinned.current ?? { epoch: 0, node: 0 },
-      ...(sessions && { writeNodes: sessions.writeNodes.current, claims: sessions.handover.claims }),
+      ...(sessions && {
+        writeNodes: sessions.writeNodes.current,
+        claims: sessions.handover.claims,
+        locks: sessions.handover.locks,
+      }),
       droppedDatabases: sessions?.writeNodes.current.assignments.flatMap(({ database }) =>
         running?.databases.all.some(({ name }) => name === database) ? [] : database,
       ),
@@ -292,6 +296,7 @@ const run = async (): Promise<void> => {
       config.tlsCert === null || config.tlsKey === null
         ? undefined
         : { certFile: config.tlsCert, keyFile: config.tlsKey, caFile: join(clusterDir, 'root.crt') },
+    dataDir: config.pgDataDir,
     serverLogFile: join(config.nodeDir, 'postgres.log'),
     hbaFile: join(clusterDir, 'pg_hba.conf'),
     awsConfig: () => awsConfig.current(),

@@ -45,6 +45,8 @@ export interface Conflict {
   readonly acrossRegions?: true
   /** Set if the winner ran on the transaction's own node. */
   readonly isLocal?: true
+  /** Set if the transaction has lost its locks because the write node has moved. */
+  readonly isMoved?: true
   /** The server's reason, if a SERIALIZABLE transaction has lost because it could not be prepared (ADR 95). */
   readonly whyUnprepared?: string
 }

@@ -83,7 +83,7 @@ export const serviceKey = <Service extends object>(name: string): ServiceKey<Ser
 
 /** A session or a replication connection whose client is connected. */
 export interface SessionClient {
-  readonly status: Pick<SharedStatus, 'isTerminated'>
+  readonly status: Pick<SharedStatus, 'isTerminated' | 'isEvicted'>
   readonly describe: () => Promise<ClientDescription>
 }
 

@@ -111,6 +111,8 @@ export interface EndpointRoutes {
   listen(listener: (event: RouteEvent) => void): () => void
   /** Calls the listener after each report of the cluster's state, until the returned function is called. */
   onReport(listener: () => void): () => void
+  /** True if the cluster is known to have no other proxy, whose clients could take the same locks. */
+  readonly isOnlyProxy: boolean
   /** True if this machine is known to be unable to reach the journal. */
   readonly isIsolated: boolean
   /** True during a pause (PAUSE). A client that wants to start a transaction waits for `available`. */

@@ -162,6 +162,9 @@ export function createRoutes(options: RoutesOptions): Routes {
     get isCutOff() {
       return view.isolated && !topology.isPrimary
     },
+    get isOnlyProxy() {
+      return view.hasOneProxy
+    },
     get isIsolated() {
       return view.isolated
     },

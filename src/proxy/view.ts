@@ -49,6 +49,8 @@ const nodeSchema = v.object({
   saturation: lenient.optional(saturationSchema),
   /** The databases for which some proxy may be using the node as the write node (ADR 97). */
   writes: lenient.listOf(v.string()),
+  /** Those in which its transactions may still hold row or table locks on which their clients rely (ADR 106). */
+  locks: lenient.optional(lenient.listOf(v.string())),
 })
 
 const conflictsSchema = v.object({

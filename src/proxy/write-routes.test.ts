@@ -38,6 +38,15 @@ test('transactions wait for the previous write node’s claims, for a bounded ti
   assert.deepEqual(see({ state: 'stopping' }), { waits: true, isShared: true })
 })
 
+test('transactions wait longer until the previous write node has aborted the holders of locks', () => {
+  const { clock, see } = setUp()
+  see()
+  clock.ms += handoverMsMax
+  assert.equal(see({ locks: ['shop'] }).waits, true)
+  assert.equal(see({ locks: ['other'] }).waits, false)
+  assert.equal(see({ locks: ['shop'], state: 'silent' }).waits, false)
+})
+
 test('transactions do not wait for a node that has stalled, not even when it resumes', () => {
   const { see } = setUp()
   assert.deepEqual(see({ state: 'silent' }), { waits: false, isShared: true })

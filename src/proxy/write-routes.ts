@@ -15,6 +15,9 @@ export interface WriteRoutesOptions {
   readonly onDenied?: (database: string) => void
 }
 
+/** How much longer than a handover the proxy waits for the previous write node to abort the transactions that hold locks, in ms. */
+const surrenderMsMax = 30_000
+
 const isEligible = ({ serving, draining }: NodeView): boolean => serving && !draining
 
 export class WriteRoutes {
@@ -69,10 +72,12 @@ export class WriteRoutes {
     if (!this.isShared(database, node)) return false
     const { now } = this.#options
     const isRunning = ({ id, state }: NodeView): boolean => id !== node && (state === 'serving' || state === 'stopping')
-    if (this.#users.get(database)?.some(isRunning) !== true) this.#handovers.set(database, { node, untilMs: 0 })
+    const previous = this.#users.get(database)?.filter(isRunning) ?? []
+    if (previous.length === 0) this.#handovers.set(database, { node, untilMs: -Infinity })
     else if (this.#handovers.get(database)?.node !== node)
       this.#handovers.set(database, { node, untilMs: now() + handoverMsMax })
-    return now() < (this.#handovers.get(database)?.untilMs ?? 0)
+    const mayHoldLocks = previous.some(({ locks }) => locks?.includes(database))
+    return now() < (this.#handovers.get(database)?.untilMs ?? 0) + (mayHoldLocks ? surrenderMsMax : 0)
   }
 
   /** Reports that the database's write node has denied being that. */

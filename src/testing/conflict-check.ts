@@ -59,7 +59,6 @@ interface Watched {
 
 /**
  * Runs work that writes on one node only, and asserts that no node has counted a conflict or a retry, unless one has changed its state.
- * Replays do not count, because the pool also replays after a serialization failure that PostgreSQL itself has raised.
  */
 export const withoutConflicts = async <T>(cluster: Watched, work: () => Promise<T>): Promise<T> => {
   const { http }: { http: string } = JSON.parse(await cluster.command(['status', '--json']))
@@ -73,13 +72,9 @@ export const withoutConflicts = async <T>(cluster: Watched, work: () => Promise<
 
 const harmless: ReadonlySet<PropertyKey> = new Set(['url', 'status', 'then'])
 const originals = new WeakMap<object, object>()
-const replaying = new WeakSet<object>()
 
 /** Returns the cluster for code that only reads from its nodes, so that the check still applies. */
 export const unobserved = <T extends object>(cluster: T): T => (originals.get(cluster) as T | undefined) ?? cluster
-
-/** Declares that the file makes PostgreSQL itself raise serialization failures, after which the pool replays. */
-export const expectReplays = (cluster: object): void => void replaying.add(unobserved(cluster))
 
 export interface ConflictCheckOptions {
   /** The HTTP API's URL. */
@@ -91,15 +86,10 @@ export interface ConflictCheckOptions {
 }
 
 /** Reports as {@link AgentErrors.check} does, so that the remaining `after` hooks run. */
-const check = async (
-  cluster: object,
-  { api, database, before = '', isUndisturbed }: ConflictCheckOptions,
-): Promise<void> => {
+const check = async ({ api, database, before = '', isUndisturbed }: ConflictCheckOptions): Promise<void> => {
   await delay(reportedMs)
   if (isUndisturbed?.() === false) return
-  const lines = conflictsOfSoleWriter(before, await readMetrics(api), database)
-    .filter((line) => isOfNode(line) || !replaying.has(cluster))
-    .map((line) => `  ${line}\n`)
+  const lines = conflictsOfSoleWriter(before, await readMetrics(api), database).map((line) => `  ${line}\n`)
   if (lines.length === 0) return
   process.stderr.write(`not ok - the only writing node counted conflicts (G66)\n  ---\n${lines.join('')}  ...\n`)
   process.exitCode = 1
@@ -110,7 +100,7 @@ export const withConflictCheck = <T extends AsyncDisposable>(cluster: T, options
   let applies = true
   const dispose = async (): Promise<void> => {
     try {
-      if (applies) await check(cluster, options)
+      if (applies) await check(options)
     } finally {
       applies = false
       await cluster[Symbol.asyncDispose]()

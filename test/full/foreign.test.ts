@@ -67,9 +67,7 @@ test('foreign tables reach one foreign server from every node; their rows are no
   await direct.connect()
   await direct.query('create table there (id int primary key, v text)')
   await (await bench.on(2)).query(`insert into there values (1, 'by n2')`)
-  await (
-    await bench.on(3)
-  ).query(`begin; insert into there values (2, 'by n3'); insert into here values (2, 'by n3'); commit`)
+  for (const table of ['there', 'here']) await (await bench.on(3)).query(`insert into ${table} values (2, 'by n3')`)
   assert.equal(await bench.everywhere('select count(*) from there'), '2')
   await (await bench.on(4)).query('insert into here select id + 10, v from there')
   assert.equal(await bench.everywhere('select count(*) from here'), '3')

@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import { withClient } from '#testing/client.ts'
-import { expectReplays } from '#testing/conflict-check.ts'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { startPlainServer, type PlainServer } from '#testing/plain-server.ts'
 import { until } from '#testing/wait.ts'
@@ -16,7 +15,6 @@ let plain: PlainServer
 before(async () => {
   if (skip !== false) return
   cluster = await startCluster({ nodes: 1 })
-  expectReplays(cluster)
   plain = await startPlainServer()
   for (const url of [cluster.url, plain.url]) await withClient(url, (client) => client.query('CREATE ROLE other'))
 })
@@ -101,6 +99,11 @@ const scripts: Readonly<Record<string, (clients: Clients) => Promise<unknown>>> 
       await a(write)
       await a('ROLLBACK')
     }
+  },
+  'a transaction that has seen nothing of a concurrent update gets its serialization failure': async ({ a, b }) => {
+    await a(`${begin}; SELECT 1`)
+    await b(update)
+    for (const sql of [update, 'ROLLBACK']) await a(sql)
   },
   'a request that has returned rows is not committed by a replay': async ({ a, overtaken }) => {
     await overtaken(`${begin}; ${read}; ${write}; ${update}; COMMIT`)
@@ -192,22 +195,3 @@ for (const [promise, script] of Object.entries(scripts)) {
     assert.deepEqual(await responsesOf(cluster.url, script), await responsesOf(plain.url, script))
   })
 }
-
-test(
-  'a client that waits after a Flush gets the result of a replay, or its failure',
-  { skip, timeout: 120_000 },
-  async () => {
-    await using client = await connectWireClient(cluster.url)
-    for (const [first, expected] of [
-      ['SELECT 1', '1, 2, C "UPDATE 1\\u0000"'],
-      [read, '1, 2, E 40001'],
-    ] as const) {
-      await withClient(cluster.url, (other) => other.query(schema))
-      await client.request(query(`${begin}; ${first}`))
-      await withClient(cluster.url, (other) => other.query(update))
-      assert.equal(await client.flush(run(update)), expected)
-      await client.request(sync)
-      await client.request(query('ROLLBACK'))
-    }
-  },
-)

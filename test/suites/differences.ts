@@ -16,15 +16,12 @@ const plpgsql =
   'PL/pgSQL is loaded in every session of a node, whose login trigger is in it; pg_settings shows its settings.'
 const goesOn =
   'A backend that is terminated is replaced by the pool as a lost one (ADR 29): the session goes on, or is told 40001 where it can’t.'
-const runsAgain =
-  'A transaction that gets 40001 is run again by the pool, and commits where its client would have seen the same (maskConflicts).'
 const pooled: readonly EndpointKind[] = ['cluster', 'pinned']
 
 export const differences: readonly KnownDifference[] = [
   { suite: 'pgx', test: 'TestConnSimpleProtocolRefusesNonStandardConformingStrings', reason: literals },
   { suite: 'pgx', test: 'TestFatalRxError', reason: processId },
   { suite: 'pgx', test: 'TestFatalTxError', reason: processId },
-  { suite: 'pgx', test: 'TestTxCommitSerializationFailure', reason: runsAgain, at: pooled },
   { suite: 'pq', test: 'TestPing', reason: goesOn, at: pooled },
   { suite: 'pq', test: 'TestCopyRespLoopConnectionError', reason: goesOn, at: ['pinned'] },
   { suite: 'programs', test: 'exporter: pg_replication_slots_*', reason: replication },

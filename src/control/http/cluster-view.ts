@@ -69,6 +69,7 @@ export function clusterView(
         sessionsMax: slot.agentStatus?.sessionsMax ?? 0,
         saturation: slot.agentStatus?.saturation,
         writes: writesOf(slot, region),
+        ...(slot.agentStatus?.locks && { locks: slot.agentStatus.locks }),
       }
     }),
   }

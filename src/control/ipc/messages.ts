@@ -80,6 +80,8 @@ const agentStatusSchema = v.object({
   droppedDatabases: optional(listOf(v.string())),
   /** The databases for which pools use the node as the write node (ADR 97). Release 0.4.0 omits this, and the limit. */
   claims: optional(listOf(v.string())),
+  /** Those of the claims whose transactions may still hold row or table locks (ADR 106). */
+  locks: optional(listOf(v.string())),
   sessionsMax: optional(wholeNumber),
   counts: listOf(countsSchema),
   /** The time since the agent started. Absent if the agent belongs to an earlier release. */
@@ -192,4 +194,9 @@ export const parseParentMessage = (value: unknown): ParentMessage | undefined =>
 
 /** Returns a text that changes whenever a status has news that proxies may be waiting for. */
 export const handoverStateOf = (status: AgentStatus | null | undefined): string =>
-  JSON.stringify([status?.pinnedSessions === 0, status?.writeNodes?.epoch, status?.claims?.length])
+  JSON.stringify([
+    status?.pinnedSessions === 0,
+    status?.writeNodes?.epoch,
+    status?.claims?.length,
+    status?.locks?.length,
+  ])

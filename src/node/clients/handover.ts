@@ -6,6 +6,7 @@
  *    this node, and only once the node has applied the commits of its predecessor. It lasts until the connection closes.
  * 2. The node's status lists the databases that have claims. Proxies start no transaction on the next write node until those are
  *    gone, for at most {@link handoverMsMax}. After that, the node ends each remaining connection when its transaction ends.
+ * 3. At that time, it also aborts the transactions that have requested row or table locks. Proxies wait for that (ADR 106).
  *
  * @module
  */
@@ -46,6 +47,7 @@ interface Connection {
   readonly status: SharedStatus
   pins: Pins
   hasClaimed: boolean
+  hasSurrendered: boolean
 }
 
 interface OpenTransaction {
@@ -97,8 +99,14 @@ export class WriteNodeHandover {
     ]
   }
 
+  /** Those of the databases in which a claimed connection may hold row or table locks. */
+  get locks(): string[] {
+    const holders = [...this.#connections].filter(({ hasClaimed, hasSurrendered }) => hasClaimed && !hasSurrendered)
+    return [...new Set(holders.map(({ request }) => request.database))]
+  }
+
   enter(request: SessionRequest, control: Remote<SessionControl>, status: SharedStatus): HandoverMember {
-    const connection: Connection = { request, control, status, pins: noPins, hasClaimed: false }
+    const connection: Connection = { request, control, status, pins: noPins, hasClaimed: false, hasSurrendered: false }
     this.#connections.add(connection)
     return {
       claimWriteNode: (signal) => this.#claim(connection, signal),
@@ -174,12 +182,19 @@ export class WriteNodeHandover {
     const pids = late.map(({ request }) => request.backendPid + running.pidOffset)
     log.warn({ database, pids }, 'sessions are still on the previous write node, and may conflict with the others')
     for (const { control } of late) control.notify('command', 'leave')
+    // A session that does not respond has ended.
+    await Promise.allSettled(late.map(({ control }) => control.call('surrenderLocks')))
+    for (const connection of late) connection.hasSurrendered = true
+    this.#options.onReleased()
     try {
       // A standby worker may wait for its leader's lock indefinitely. Its pool repeats the statement on the write node.
       const transactions = await this.#longTransactions()
-      for (const { request, pins, status } of late)
-        if (transactions.get(request.backendPid)?.awaitsAdvisoryLock && pins.mobility === 'free' && !status.isInBlock)
-          await running.inspector.terminate(request.backendPid)
+      for (const { request, pins, status } of late) {
+        if (!transactions.get(request.backendPid)?.awaitsAdvisoryLock || pins.mobility !== 'free' || status.isInBlock)
+          continue
+        status.isEvicted = true
+        await running.inspector.terminate(request.backendPid)
+      }
     } catch (error) {
       log.warn({ database, err: error }, 'could not move the sessions that wait for advisory locks')
     }

@@ -108,6 +108,7 @@ export interface NodeService
   cancel(pid: number, secret: Buffer): Promise<void>
   cancelBackend(pid: number): Promise<void>
   terminateBackend(pid: number): Promise<void>
+  isServerReady(): Promise<boolean>
   findCrash(): Promise<Crash | undefined>
   /** Makes pools close their idle connections to a database, until the signal aborts. */
   clearPools(database: string, until: AbortSignal): Promise<void>
@@ -125,7 +126,7 @@ export interface ThreadControl {
   stopLogins(): Promise<void>
 }
 
-type CatalogFlag = 'hasCodedTypes' | 'hasUserOperators' | 'hasUserCasts' | 'hasExternalEffects'
+type CatalogFlag = 'hasCodedTypes' | 'hasUserOperators' | 'hasUserCasts'
 export type CatalogLookup = Exclude<keyof CatalogFacts, CatalogFlag | 'effectsOf'>
 
 export interface CatalogSummary extends Pick<CatalogFacts, CatalogFlag> {
@@ -221,6 +222,7 @@ export interface SessionControl extends ClientControl, Required<Pick<Participant
   /** Both reject the step or the call if the upcall has ended, for example by a cancel. */
   handleCommitStep(upcall: number, words: readonly string[]): boolean | Promise<boolean>
   admitExternalCall(upcall: number, call: string, repeatable: boolean): AllwriteError | undefined
+  surrenderLocks(): Promise<void>
   /** Reports that the main thread has added tables to reservation 0. */
   reserved(): void
 }

@@ -32,7 +32,7 @@ import { openPort } from './login/listener.ts'
 import { names, type NodeService, type ThreadControl, type ThreadOptions } from './protocol.ts'
 import { startSessionThread } from './thread/thread.ts'
 import { SaturationWatch } from '../saturation/watch.ts'
-import { CrashFinder } from '../server/crash.ts'
+import { CrashFinder, isServerReady } from '../server/crash.ts'
 
 export interface SessionsOptions {
   readonly node: NodeId
@@ -51,6 +51,7 @@ export interface SessionsOptions {
   /** The path of the cluster's pg_hba.conf, which may not exist. */
   readonly hbaFile: string
   readonly serverLogFile: string
+  readonly dataDir: string
   /** Returns the current contents of aws.json, or undefined if the cluster has none. */
   readonly awsConfig: () => AwsConfig | undefined
   readonly log: NodeLog
@@ -70,7 +71,7 @@ export interface Sessions {
   readonly pooled: number
   readonly pinned: Pick<SingleWriter, 'current' | 'sessions' | 'take'>
   readonly writeNodes: WriteNodeRegistry
-  readonly handover: Pick<WriteNodeHandover, 'claims' | 'blockers'>
+  readonly handover: Pick<WriteNodeHandover, 'claims' | 'locks' | 'blockers'>
   /** Statistics for each database that has had a client. */
   readonly counts: readonly ({
     readonly database: string
@@ -138,7 +139,7 @@ const openRouting = async (options: SessionsOptions, roles: Query) => {
 }
 
 /** Returns the calls of the NodeService that only pass on to another part of the node. */
-const delegationsOf = ({ running, secrets, awsConfig }: SessionsOptions, connections: Connections) => {
+const delegationsOf = ({ running, dataDir, secrets, awsConfig }: SessionsOptions, connections: Connections) => {
   const { nodeApi, databases, inspector, slots } = running
   return {
     whenApplied: nodeApi.whenApplied,
@@ -163,6 +164,7 @@ const delegationsOf = ({ running, secrets, awsConfig }: SessionsOptions, connect
     reportShortage: () => connections.reportShortage(),
     cancelBackend: (pid) => inspector.cancel(pid),
     terminateBackend: (pid) => inspector.terminate(pid),
+    isServerReady: () => isServerReady(dataDir),
     committed: (xid) => inspector.committed(toXid(BigInt(xid))),
     pluginOf: (slot) => slots.pluginOf(slot),
     admitSlot: () => slots.admit(),

@@ -4,8 +4,9 @@
  *
  * @module
  */
-import { open } from 'node:fs/promises'
+import { open, readFile } from 'node:fs/promises'
 import { constants } from 'node:os'
+import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { silenceLimit } from '../../liveness/timers.ts'
 import type { PostgresServer } from '../../postgres/index.ts'
@@ -51,6 +52,14 @@ async function readTail(path: string): Promise<string> {
   const { buffer, bytesRead } = await file.read({ buffer: Buffer.allocUnsafe(tailBytes), position })
   return buffer.toString('latin1', 0, bytesRead)
 }
+
+/** The line of postmaster.pid with the server's status, counted from 0 (LOCK_FILE_LINE_PM_STATUS in pidfile.h). */
+const statusLine = 7
+
+/** Returns false after a shutdown request, which the postmaster records before it signals its backends. */
+export const isServerReady = async (dataDir: string): Promise<boolean> =>
+  (await readFile(join(dataDir, 'postmaster.pid'), 'latin1').catch(() => '')).split('\n')[statusLine]?.trim() ===
+  'ready'
 
 export class CrashFinder {
   readonly #logFile: string

@@ -41,7 +41,7 @@ import type { Handover, Session, SessionOptions } from './session-options.ts'
 import { SharedStatus } from './shared-status.ts'
 import { RequestPlacement } from './transaction/placement.ts'
 import { ProvenCode } from './transaction/proven-code.ts'
-import { SessionLockChanges } from './transaction/session-locks.ts'
+import { isTransactionLockNotice, recordLock, SessionLockChanges } from './transaction/session-locks.ts'
 import { SchemaVersionCheck } from './transaction/schema-version-check.ts'
 import { guardName } from '../statement/settings/read-only-guard.ts'
 import type { TransactionModes } from '../statement/contract.ts'
@@ -104,6 +104,8 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
   preparing = false
   /** True if the session lost its backend state. It ends after the current response. */
   stateLost = false
+  /** True once the database's new transactions may run on another write node. */
+  isOnPreviousWriteNode = false
   temporaryObjects = false
   standardStrings = true
   clientEncoding = 'UTF8'
@@ -517,6 +519,7 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
   }
 
   handleAgentNotice(notice: ErrorFields): boolean {
+    if (isTransactionLockNotice(notice)) recordLock(this, 'advisory')
     // The report overtakes buffered output, because the pool needs it even if this node dies during the commit.
     this.request.sessionLocks ??= new SessionLockChanges((effect) => this.out.reportNow({ effect }))
     return this.request.sessionLocks.handleNotice(notice) || this.options.upcalls.handleNotice(notice)

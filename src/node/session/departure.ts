@@ -1,6 +1,6 @@
 /**
  * Decides when a session that must leave its node is closed, in a drain or after the write node has moved (ADR 97).
- * An open transaction always finishes first. A pool normally closes its connection itself, and gets time to do so.
+ * An open transaction finishes first, unless it has row or table locks. A pool normally closes its connection itself, and gets time to do so.
  *
  * @module
  */
@@ -8,6 +8,7 @@ import { handoverMsMax, sessionMoveMsMax } from '../../core/write-nodes.ts'
 import type { ClientFrame } from '../../login/client-input.ts'
 import { readQuery } from '../../wire/pgwire/messages.ts'
 import type { Pins } from '../../wire/pgwire/placement.ts'
+import type { Conflict } from '../contract.ts'
 import { isPoolQuery } from '../statement/read-only-proof.ts'
 import type { Core } from './core.ts'
 import { batchTypes } from './protocol/batch.ts'
@@ -79,4 +80,20 @@ export class Departure {
       this.#core.input.wake()
     }, ms).unref()
   }
+}
+
+const writeNodeMoved: Conflict = {
+  table: '',
+  key: undefined,
+  winner: undefined,
+  position: undefined,
+  reason: 'brute_force',
+  isMoved: true,
+}
+
+/** Call it before other transactions start on the next write node, where this server's row and table locks exclude nothing. */
+export async function surrenderLocks(core: Core): Promise<void> {
+  core.isOnPreviousWriteNode = true
+  const isInBlock = core.state === 'explicit' || (core.state === 'failed' && core.work.savepoints.length > 0)
+  if (isInBlock && core.work.holdsLocalLocks && !core.work.isCommitting) await core.abort(writeNodeMoved)
 }

@@ -153,6 +153,8 @@ export interface SessionOptions {
   readonly terminateBackend: () => Promise<void>
   /** Returns the signal that has ended the backend or a worker of its statement, if that is what has crashed the server. */
   readonly crashSignal?: (sql: string) => Promise<number | undefined>
+  /** Returns false once the server has begun to shut down. */
+  readonly isServerReady?: () => Promise<boolean>
   /** Returns the CPU time that the backend has used. */
   readonly backendCpuMs?: () => number | undefined
   /**
@@ -182,6 +184,8 @@ export interface Session {
   abandon(): void
   /** Ends the session with 57P01 as soon as it is in no transaction. A pool first gets a moment to close it. */
   leave(): void
+  /** Aborts an explicit transaction that holds row or table locks, and rejects such locks from now on (departure.ts). */
+  surrenderLocks(): Promise<void>
   /**
    * If this is an idle pooled connection, tells the pool that it blocks a command. The pool closes it unless it has
    * clients in the database.

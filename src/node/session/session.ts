@@ -52,7 +52,7 @@ import { Consistency } from './transaction/consistency.ts'
 import { ClientGone } from './protocol/copy.ts'
 import { activityOf } from './activity.ts'
 import { Core } from './core.ts'
-import { Departure } from './departure.ts'
+import { Departure, surrenderLocks } from './departure.ts'
 import { Commit, OutcomeUnknown } from './transaction/commit.ts'
 import { ignoreAbort } from './transaction/state.ts'
 import { ClientInput, waitForClientClose, type ClientFrame } from '../../login/client-input.ts'
@@ -68,6 +68,7 @@ import type { SessionHandle } from './handle.ts'
 import type { SessionHooks } from './hooks.ts'
 import { ProcedureRunner } from './procedures/runner.ts'
 import type { ProcedureServices } from './procedures/services.ts'
+import { wasKilled } from './backend/killed.ts'
 import { admitExternalCall } from './transaction/external-calls.ts'
 import { clientErrorOf, type ClientDescription } from '../contract.ts'
 
@@ -161,7 +162,10 @@ class ClientSession implements Session, FastPathHost {
       () => (core.stateLost || channel.lost || core.ended || this.#departure ? finalErrorOf(core) : undefined),
       (thrown: unknown) => finalErrorAfter(core, thrown),
     )
+    const isBusy = core.state !== 'idle' || channel.wasBusy
     const signal = channel.hasVanished ? await options.crashSignal?.(core.latestSql) : undefined
+    // An idle session loses nothing, so a pool may replace its backend.
+    const isKilled = options.status?.isTerminated || (isBusy && (await wasKilled(core)))
     const last = signal === undefined ? reason : errorFrame(crashError(signal), 'FATAL')
     // Send nothing after a partial row, because the client would read it as the rest of that row.
     const isCut = channel.midFrame && !out.holding
@@ -171,7 +175,7 @@ class ClientSession implements Session, FastPathHost {
       const cause = 'loss of the backend connection in the middle of a row'
       options.log.warn({ pid: core.backendPid }, `session ended by ${cause}; no error can be sent to the client`)
     } else if (last) {
-      if (options.status?.isTerminated) out.report({ event: 'terminated' })
+      if (isKilled) out.report({ event: 'terminated' })
       if (signal !== undefined) out.report({ crashSignal: signal })
       out.push(last)
     }
@@ -287,6 +291,7 @@ class ClientSession implements Session, FastPathHost {
   readonly cancel = (): Promise<void> => this.#core.cancel()
   readonly blocksDatabaseCommand = (): void => void this.#reportIfIdle('blocksDatabaseCommand')
   readonly reportShortage = (): void => void this.#reportIfIdle('shortage')
+  readonly surrenderLocks = (): Promise<void> => surrenderLocks(this.#core)
   readonly touched = (): void => this.#core.reportSessionChange('code')
 
   reportOldDefaults(): void {

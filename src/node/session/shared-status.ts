@@ -8,7 +8,16 @@ import { position, type Position } from '../../core/ids.ts'
 import { SharedNumbers } from '../../threads/shared-numbers.ts'
 import type { TransactionState } from './transaction/state.ts'
 
-const names = ['state', 'isInBlock', 'openSince', 'busySince', 'idleSince', 'writingSince', 'isTerminated'] as const
+const names = [
+  'state',
+  'isInBlock',
+  'openSince',
+  'busySince',
+  'idleSince',
+  'writingSince',
+  'isTerminated',
+  'isEvicted',
+] as const
 type Name = (typeof names)[number]
 
 const states: readonly TransactionState[] = ['idle', 'implicit', 'explicit', 'failed', 'submitted']
@@ -86,6 +95,15 @@ export class SharedStatus {
 
   set isTerminated(isTerminated: boolean) {
     this.#numbers.set('isTerminated', Number(isTerminated))
+  }
+
+  /** The main thread sets this before it terminates the backend so that a pool repeats its wait on another node (ADR 97). */
+  get isEvicted(): boolean {
+    return this.#numbers.get('isEvicted') === 1
+  }
+
+  set isEvicted(isEvicted: boolean) {
+    this.#numbers.set('isEvicted', Number(isEvicted))
   }
 
   #getOptional(name: Name): number | undefined {

@@ -6,6 +6,7 @@
  */
 import { randomBytes as cryptoRandomBytes } from 'node:crypto'
 import { createClassificationCache } from './cache.ts'
+import { reachOfUnparsed } from './code/reach.ts'
 import { classifyStatement } from './classify.ts'
 import type { ClassifiedQuery, ClassifiedStatement, CatalogFacts, SessionFacts } from './contract.ts'
 import { blankLiterals } from './parse/lexer.ts'
@@ -90,7 +91,7 @@ export function createStatementClassifier(options: ClassifierOptions): Statement
 
   function blankedQuery(text: string, blanked: Blanked, facts: SessionFacts): ClassifiedQuery {
     if (blanked.key === undefined) {
-      const huge = hugeStatement(text, blanked)
+      const huge = hugeStatement(text, blanked, catalogFacts)
       return huge === undefined ? slow(text, facts) : single(huge)
     }
     const key = facts.temporaryObjects ? `\u0001${blanked.key}` : blanked.key
@@ -175,7 +176,7 @@ function wordStatement(text: string): ClassifiedQuery | undefined {
  * Classifies a single INSERT, UPDATE, DELETE or SELECT without parsing it, assuming the worst case. The lexer has shown
  * that it is one statement, and no other statement in the grammar starts with these words.
  */
-function hugeStatement(text: string, blanked: Blanked): ClassifiedStatement | undefined {
+function hugeStatement(text: string, blanked: Blanked, facts: CatalogFacts): ClassifiedStatement | undefined {
   const { firstWord } = blanked
   // SELECT INTO is DDL, and only the parser can distinguish that INTO from a column of the same name.
   const read = firstWord === 'select' && !blanked.into
@@ -186,6 +187,7 @@ function hugeStatement(text: string, blanked: Blanked): ClassifiedStatement | un
     tag: firstWord.toUpperCase(),
     offset: 0,
     retryable: false,
+    ...reachOfUnparsed(text, facts),
     ddl: false,
     opaque: true,
     mayLock: true,

@@ -18,6 +18,7 @@ import { classifyNotify } from './notify.ts'
 import { rejectRemainingNotify, replaceNotifyWithCalls } from './notify-in-code.ts'
 import { parse, replaceBytes, some, tokens } from '../parser/parser.ts'
 import type { ParsedStatement } from '../parser/parser.ts'
+import { reachOf } from './code/reach.ts'
 import { schemaTables } from './ddl-tables.ts'
 import { rowAccessOf } from './parse/row-access.ts'
 import { classifyEventTrigger } from './event-triggers.ts'
@@ -54,9 +55,9 @@ export interface ClassifyDeps {
 
 const holdOption = 0x20
 
-/** Built-in and contrib functions whose effects survive a rollback, so that a retry would be visible. */
+/** Built-in functions whose effects survive a rollback, so that a retry would be visible. */
 const outsideTransaction =
-  /^(dblink.*|lo_export|lo_import|pg_logical_emit_message|pg_(try_)?advisory_(un)?lock(_shared|_all)?|pg_file_.*|pg_rotate_logfile|setval|setseed|pg_.*_replication_slot|pg_logical_slot_.*|pg_replication_slot_advance)$/
+  /^(lo_import|pg_logical_emit_message|pg_(try_)?advisory_(un)?lock(_shared|_all)?|pg_rotate_logfile|setval|setseed|pg_.*_replication_slot|pg_logical_slot_.*|pg_replication_slot_advance)$/
 
 /** Classifies one statement. Its text is the piece's source unless a rewrite is needed. */
 export function classifyStatement(piece: ParsedStatement, deps: ClassifyDeps): ClassifiedStatement {
@@ -212,7 +213,9 @@ function classifyQuery(piece: ParsedStatement, tag: string, deps: ClassifyDeps):
   }
   const toServer = body['filename'] !== undefined || body['is_program'] === true
   if (body['is_from'] === true) {
-    return toServer ? classifyWrite(piece, tag, deps) : { kind: 'copy_in', text: source, tag, offset, retryable: false }
+    if (toServer) return classifyWrite(piece, tag, deps)
+    const reach = reachOf(node, deps.catalogFacts, true, deps.facts.temporaryObjects)
+    return { kind: 'copy_in', text: source, tag, offset, retryable: false, ...reach }
   }
   if (!toServer && (body['query'] === undefined ? plainTable(body, deps) : isReadOnly(body['query'])))
     return { kind: 'readOnly', text: source, tag, offset, copyOut: true, catalogState }
@@ -271,7 +274,10 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
   const notice = logged === source ? undefined : unloggedNotice[type === 'AlterTableStmt' ? 'alter' : 'create']
   const tables = schemaTables(type, body)
   const rowAccess = rowAccessOf(type, body, piece.node)
-  const retryable = (hold || !neverRetried.has(type)) && !actsOutside(piece, runsCode, deps)
+  const reach = mayRunQueries(piece, runsCode)
+    ? reachOf(piece.node, deps.catalogFacts, runsCode, deps.facts.temporaryObjects)
+    : {}
+  const retryable = (hold || !neverRetried.has(type)) && !reach.actsOutside && !survivesRollback(piece)
   // The capture call for statements that may lock rows also looks for cursors that COMMIT is going to run.
   const locks =
     hold || effects?.mayLock === true || mayLock(piece, opaque && isOpaque(piece, withLargeObjectsKnown(deps)))
@@ -282,6 +288,7 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
     tag,
     offset,
     retryable,
+    ...reach,
     ddl: selectInto || (!isQuery && !plainUtilities.has(type)),
     opaque,
     // That capture call also reports the isolation level, which decides what a waiter has seen.
@@ -396,11 +403,11 @@ function mayLock(piece: ParsedStatement, opaque: boolean): boolean {
   return locksRows(node)
 }
 
-/**
- * Returns true if a retry might be visible. If opaque code can have effects outside the database, assumes that it does.
- */
-function actsOutside(piece: ParsedStatement, opaque: boolean, deps: ClassifyDeps): boolean {
-  if (opaque && deps.catalogFacts.hasExternalEffects) return true
+/** Returns false for a statement that only stores its queries, such as PREPARE or CREATE RULE. */
+const mayRunQueries = ({ type }: ParsedStatement, runsCode: boolean): boolean =>
+  queryTypes.has(type) || (plainUtilities.has(type) ? type !== 'PrepareStmt' : runsCode && type !== 'ViewStmt')
+
+function survivesRollback(piece: ParsedStatement): boolean {
   return some(
     piece.node,
     (node) => isTree(node['FuncCall']) && outsideTransaction.test(names(node['FuncCall']['funcname']).at(-1) ?? ''),

@@ -473,3 +473,40 @@ test('a query is not provably read-only if its planning evaluates a user functio
   const plain = ['above', 'below', 'beside'].filter((name) => later.isPlainTarget(undefined, name))
   assert.deepEqual(plain, ['beside'], 'the check of a foreign key is a query too')
 })
+
+test('effects outside the database and explicit locks are found through functions, views, policies and triggers', async () => {
+  await client.query(`
+    create schema reach; set search_path = reach; create extension dblink; create extension pgcrypto;
+    create foreign data wrapper nowhere; create server away foreign data wrapper nowhere;
+    create table job (id int); create table split (id int) partition by list (id);
+    create foreign table far partition of split default server away;
+    create function "Pay"() returns text language sql as $$ select dblink_exec('') $$;
+    create function outer_pay() returns text begin atomic select "Pay"(); end;
+    create procedure export() language plpgsql as $$ begin copy job to '/dev/null'; end $$;
+    create function computed() returns void language plpgsql as $$ begin execute current_query(); end $$;
+    create function take() returns void language plpgsql set work_mem = 64 as $$ begin LOCK job; end $$;
+    create function on_sale() returns trigger language plpgsql as $$ begin perform OUTER_PAY(); end $$;
+    create table sale (id int); create trigger pay after insert on sale execute function on_sale();
+    create table secret (id int); alter table secret enable row level security; create policy p on secret using (outer_pay() = '');
+    create view taking as table job for update; create view above as table taking; create view quiet as table job;
+    reset search_path`)
+  const classifier = createStatementClassifier({
+    rules: statementRules,
+    catalogFacts: await loadContext(),
+    cacheBytesMax: 1 << 20,
+  })
+  const reachOf = (sql: string): string => {
+    const [statement] = classifier.classify(sql).statements
+    assert.ok(statement?.kind === 'write' || statement?.kind === 'copy_in', sql)
+    return [statement.actsOutside && 'outside', statement.takesLocks && 'locks'].filter(Boolean).join()
+  }
+  const expected = {
+    outside: `select outer_pay(); call export(); select computed(); insert into sale values (1); copy sale from stdin; table secret;
+      insert into split values (1); copy job from program 'true'; do 'begin perform "Pay"()'; select lo_export(1, '')`,
+    locks: 'select take(); table above; table job for share; lock job; declare c cursor for table job for update',
+    '': `table quiet; select gen_random_bytes(1); copy job from '/dev/null'; lock job in access share mode; update job set id = 1;
+      create view later as select outer_pay() from job for update`,
+  }
+  for (const [reach, statements] of Object.entries(expected))
+    for (const sql of statements.split(';')) assert.equal(reachOf(sql), reach, sql)
+})

@@ -13,6 +13,7 @@ import { allChanged, type SchemaChanges } from '../catalog/schema-changes.ts'
 import { createTableQueryCache } from '../catalog/table-query-cache.ts'
 import { createEffectsProver } from './code/effects.ts'
 import { createFunctionIndexer, definitionsSql, type UserFunctions } from './code/functions.ts'
+import { createReachFinder } from './code/reach.ts'
 import type { CatalogFacts } from './contract.ts'
 import { createNamedRelations, isDerivedType, relationsSql } from './named-relations.ts'
 import { isPortableBuiltin } from './node-state.ts'
@@ -41,10 +42,11 @@ export const emptyCatalogFacts: CatalogFacts = {
   isUserFunctionName: () => true,
   isNonVolatileBuiltin: () => false,
   endsTransactions: () => false,
+  mayActOutside: () => true,
+  mayTakeLocks: () => true,
   hasCodedTypes: true,
   hasUserOperators: true,
   hasUserCasts: true,
-  hasExternalEffects: true,
 }
 
 /**
@@ -146,10 +148,7 @@ const flagsSql = (running: string): string => {
                 OR (SELECT coded FROM types) AND (${isDerivedType('o.oprleft')} OR ${isDerivedType('o.oprright')} OR ${isDerivedType('o.oprresult')}))
       OR EXISTS (SELECT a.amproc::oid FROM pg_catalog.pg_amproc a INTERSECT SELECT oid FROM code))::text AS operators,
     (EXISTS (SELECT FROM (SELECT * FROM pg_catalog.pg_cast WHERE oid >= 16384 OFFSET 0) c WHERE ${isCode('c.castfunc')}))::text AS casts,
-    (EXISTS (SELECT FROM pg_catalog.pg_extension e WHERE e.extname IN ('dblink', 'postgres_fdw', 'file_fdw', 'pg_cron', 'pg_background', 'adminpack', 'pg_net', 'http'))
-      OR EXISTS (SELECT FROM pg_catalog.pg_foreign_server)
-      OR EXISTS (SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_language l ON l.oid = p.prolang
-                 WHERE p.oid >= 16384 AND NOT l.lanpltrusted AND l.lanname NOT IN ('c', 'internal')))::text AS effects`
+    (EXISTS (SELECT FROM pg_catalog.pg_foreign_server))::text AS servers`
 }
 
 /** Lists procedures that may end transactions, excluding the agent's instrumented copies. */
@@ -193,7 +192,8 @@ interface Surroundings {
     'isUserFunctionName' | 'isLargeObjectFunction' | 'isNonVolatileBuiltin' | 'isNodeFunction' | 'endsTransactions'
   >
   readonly isPlainType: CatalogFacts['isPlainType']
-  readonly flags: Pick<CatalogFacts, 'hasCodedTypes' | 'hasUserOperators' | 'hasUserCasts' | 'hasExternalEffects'>
+  readonly flags: Pick<CatalogFacts, 'hasCodedTypes' | 'hasUserOperators' | 'hasUserCasts'>
+  readonly hasForeignServers: boolean
   /** The data behind `functions` and `flags`, for comparison. */
   readonly source: unknown
   readonly types: readonly (readonly (string | null)[])[]
@@ -246,8 +246,8 @@ async function loadSurroundings(query: ContextQuery, builtins: Builtins): Promis
       hasCodedTypes,
       hasUserOperators: flags?.[1] !== 'false',
       hasUserCasts: flags?.[2] !== 'false',
-      hasExternalEffects: flags?.[3] !== 'false',
     },
+    hasForeignServers: flags?.[3] !== 'false',
   }
 }
 
@@ -301,6 +301,7 @@ export function createContextReader(
     const facts: ReadContext = {
       ...around.functions,
       ...around.flags,
+      ...createReachFinder({ functions, relations, hasForeignServers: around.hasForeignServers }),
       alike: alike && before !== undefined && isAlike(before, around) && ![...changed].some(hides),
       isPlainRelation: (schema, name) => relations.isReadable(schema, name),
       isPlainTarget: (schema, name) => !around.flags.hasCodedTypes && relations.isWritable(schema, name),

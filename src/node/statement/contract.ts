@@ -57,6 +57,9 @@ export interface CatalogFacts {
   isNonVolatileBuiltin(name: string): boolean
   /** Returns true if a procedure of this name ends transactions (COMMIT, ROLLBACK), directly or through a call. */
   endsTransactions(name: string): boolean
+  /** Both return true if using a function or relation of this name may have that effect of {@link Reach}. */
+  mayActOutside(name: string): boolean
+  mayTakeLocks(name: string): boolean
   /**
    * Returns the effects of a SELECT, INSERT, UPDATE, DELETE or MERGE in a session without temporary objects. Returns
    * undefined if it may run opaque code.
@@ -68,11 +71,14 @@ export interface CatalogFacts {
   readonly hasUserOperators: boolean
   /** Some cast runs user code or has side effects. */
   readonly hasUserCasts: boolean
-  /**
-   * Functions may have effects outside their transaction (dblink, untrusted languages). If so, statements that call
-   * opaque code are not retried.
-   */
-  readonly hasExternalEffects: boolean
+}
+
+/** The effects of a statement that a replay must not repeat (code/reach.ts). */
+export interface Reach {
+  /** It may act outside the database: through dblink, a foreign table, a program, a file, or C or untrusted code. */
+  readonly actsOutside?: true
+  /** It may request row or table locks explicitly, as with FOR UPDATE or LOCK TABLE. */
+  readonly takesLocks?: true
 }
 
 /** The session state that a classification depends on. */
@@ -208,7 +214,7 @@ export interface LocalStatement extends Common {
   readonly discard?: 'all' | 'plans' | 'temp' | 'sequences'
 }
 
-export interface CopyInStatement extends Common {
+export interface CopyInStatement extends Common, Reach {
   readonly kind: 'copy_in'
   readonly retryable: false
 }
@@ -359,7 +365,7 @@ export interface BatchTarget {
   readonly usesDefaults: boolean
 }
 
-export interface WriteStatement extends Common {
+export interface WriteStatement extends Common, Reach {
   readonly kind: 'write'
   /**
    * After its whole transaction is rolled back, the statement can be retried transparently. It involves no COPY, open

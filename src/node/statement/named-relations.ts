@@ -51,10 +51,21 @@ const foldingTablesSql = (which: RelationFilter): string => `
         OR p.prolang = ${languages.sql}
           AND pg_catalog.strpos(pg_catalog.lower(p.prosrc), pg_catalog.lower(g.proname)) > 0)) END`
 
+/** Describes the rules and policies of the relation `c` as JSON. A view's query is a rule. */
+const rulesSql = `
+  SELECT pg_catalog.json_build_object(
+    'functions', coalesce(pg_catalog.array_agg(DISTINCT d.refobjid::int8) FILTER (WHERE d.refclassid = 'pg_catalog.pg_proc'::pg_catalog.regclass), '{}'),
+    'relations', coalesce(pg_catalog.array_agg(DISTINCT d.refobjid::int8) FILTER (WHERE d.refclassid = 'pg_catalog.pg_class'::pg_catalog.regclass), '{}'),
+    'takesLocks', coalesce(bool_or(x.locks), false))::text
+  FROM (SELECT 'pg_catalog.pg_rewrite'::pg_catalog.regclass::oid, w.oid, pg_catalog.strpos(w.ev_action::text, ':hasForUpdate true') > 0
+          FROM pg_catalog.pg_rewrite w WHERE w.ev_class = c.oid AND c.relkind <> 'm'
+        UNION ALL SELECT 'pg_catalog.pg_policy'::pg_catalog.regclass, l.oid, false FROM pg_catalog.pg_policy l WHERE l.polrelid = c.oid
+        OFFSET 0) x (class, oid, locks), ${dependencies('x.class', 'x.oid')} d`
+
 /**
  * Returns a query with these columns for each relation: OID, schema, name, whether it is plain to read, whether it is
  * plain to write apart from user functions (if applicable), the relations that are written with it, the name of its array
- * type, the functions and sequences of {@link NamedRelation} as JSON, `showsOid`, `folds` and `checked`.
+ * type, the functions and sequences of {@link NamedRelation} as JSON, `showsOid`, `folds`, `checked`, `isForeign` and `rules`.
  *
  * Plain to read: a table, materialized view, sequence or TOAST table that is not temporary, without row security and without a foreign table
  * among its partitions or children. Also a view created by initdb, or the agent's replacement for one
@@ -134,7 +145,9 @@ export const relationsSql = (running: string, hasCodedTypes: boolean, which: Rel
     (c.oid IN (SELECT p.relation FROM part p WHERE p.tree LIKE '%:varattno -%'))::text AS shows_oid,
     (c.oid IN (${foldingTablesSql(which)}))::text AS folds,
     (SELECT pg_catalog.json_agg(DISTINCT g.tgconstrrelid::int8)::text FROM ${rowsOf('pg_trigger', 'tgrelid', 'c.oid')} g
-      WHERE g.tgconstrrelid <> 0) AS checked
+      WHERE g.tgconstrrelid <> 0) AS checked,
+    (c.relkind = 'f')::text AS is_foreign,
+    CASE WHEN c.oid >= 16384 AND (c.relhasrules OR c.relrowsecurity) AND n.nspname NOT IN ('pg_catalog', 'allwrite') THEN (${rulesSql}) END AS rules
   FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
   LEFT JOIN edges e ON e.written = c.oid LEFT JOIN calls ON calls.relation = c.oid LEFT JOIN allocations ON allocations.relation = c.oid
   LEFT JOIN pg_catalog.pg_type t ON t.oid = c.reltype AND c.oid >= 16384 LEFT JOIN pg_catalog.pg_type a ON a.oid = t.typarray
@@ -159,7 +172,16 @@ export interface NamedRelation {
   readonly folds: boolean
   /** The tables that the checks of its foreign keys query, in either direction. */
   readonly checked: readonly number[]
+  readonly isForeign: boolean
+  /** The OIDs of the objects that its rules and policies use, and whether a rule has a locking clause. */
+  readonly rules: {
+    readonly functions: readonly number[]
+    readonly relations: readonly number[]
+    readonly takesLocks: boolean
+  }
 }
+
+const noRules: NamedRelation['rules'] = { functions: [], relations: [], takesLocks: false }
 
 const relationOf = ([
   oid,
@@ -174,6 +196,8 @@ const relationOf = ([
   showsOid,
   folds,
   checked,
+  isForeign,
+  rules,
 ]: readonly (string | null)[]): NamedRelation => ({
   oid: Number(oid),
   schema: schema ?? '',
@@ -187,6 +211,8 @@ const relationOf = ([
   showsOid: showsOid === 'true',
   folds: folds === 'true',
   checked: JSON.parse(checked ?? '[]') as NamedRelation['checked'],
+  isForeign: isForeign === 'true',
+  rules: rules == null ? noRules : (JSON.parse(rules) as NamedRelation['rules']),
 })
 
 const isOfNode = ({ oid, schema, writable, showsOid }: NamedRelation): boolean =>
@@ -314,6 +340,8 @@ export function createNamedRelations() {
       }
       return reached.size === 0 ? undefined : [...reached]
     },
+    named: (name: string): readonly NamedRelation[] => bearersOf(undefined, name),
+    withOid: (oid: number): NamedRelation | undefined => byOid.get(oid),
     isOfNode: (schema: string | undefined, name: string): boolean => bearersOf(schema, name).some(isOfNode),
     isSystem: (name: string): boolean => bearersOf('pg_catalog', name).length > 0,
     /** Returns true if the name is a relation's row type or its array type. */

@@ -149,7 +149,7 @@ test('a statement with effects outside the transaction is not retried', () => {
     assert.equal(write(text).retryable, true, text)
   const wary = createStatementClassifier({
     rules: statementRules,
-    catalogFacts: { ...fixtureContext, hasExternalEffects: true },
+    catalogFacts: { ...fixtureContext, mayActOutside: () => true },
     cacheBytesMax: 1 << 16,
   })
   for (const text of ['call p()', 'update t set a = f()']) {

@@ -93,6 +93,12 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
         (history.includes('serializable') && event.includes('was replayed, and its statements returned different'))),
   },
   {
+    name: 'a transaction with row or table locks outlasts a planned move',
+    manual: ['connect.md', 'Move the write node', 'it is aborted first (40001)'],
+    error: /^E 40001 # could not keep the locks/,
+    applies: ({ fault }) => fault === 'move' || fault === 'drain',
+  },
+  {
     name: 'a non-ASCII statement must be sent again after a change of the encoding',
     manual: [
       'connect.md',

@@ -3,7 +3,7 @@
  * with every serial order instead of the plain server.
  *
  * PostgreSQL guarantees such an order here, because a writer locks every row that it reads and a reader uses one snapshot.
- * Writers lock rows in ascending order, so they cannot deadlock.
+ * Writers lock rows in ascending order, so they cannot deadlock. No two of them may rely on one row lock at the same time.
  *
  * @module
  */
@@ -25,6 +25,8 @@ export interface Transaction {
   readonly steps: readonly (readonly Message[])[]
   readonly operations: readonly Operation[]
   readonly ending: 'commit' | 'rollback' | 'error'
+  /** True if its queries use FOR UPDATE. */
+  readonly locks?: boolean
 }
 
 export interface ConcurrentScript {
@@ -78,7 +80,7 @@ const generateTransaction = (random: Random, isolation: string, number: number):
   }
   const style = random.pick(isExplicit ? explicitStyles : implicitStyles)
   const steps = style(statements.map((sql) => (random.chance(0.2) ? respell(random, sql) : sql)))
-  return { session: random.pick(sessions), steps, operations, ending }
+  return { session: random.pick(sessions), steps, operations, ending, locks: writes }
 }
 
 export const generateConcurrent = (seed: number): ConcurrentScript => {
@@ -92,11 +94,36 @@ export const generateConcurrent = (seed: number): ConcurrentScript => {
 
 const isProblem = (event: string): boolean => isError(event) || event === hang || event === disconnected
 
-/** Returns the transaction's events. After an error, it rolls back as an application would. */
-const playTransaction = async (player: Player, { session, steps }: Transaction): Promise<string[]> => {
+/** The time from a client's receipt of a locked row to the start of its last round trip that has succeeded. */
+interface HeldLock {
+  readonly key: number
+  readonly session: number
+  readonly fromMs: number
+  untilMs: number
+}
+
+const overlap = (one: HeldLock, other: HeldLock): boolean =>
+  one.key === other.key &&
+  one.session !== other.session &&
+  Math.max(one.fromMs, other.fromMs) < Math.min(one.untilMs, other.untilMs)
+
+/** Returns the transaction's events, and adds its locks. After an error, it rolls back as an application would. */
+const playTransaction = async (player: Player, transaction: Transaction, allLocks: HeldLock[]): Promise<string[]> => {
+  const { session, steps, operations, locks, ending } = transaction
   const events: string[] = []
+  const unanswered = operations.filter(({ returns }) => returns)
+  const held: HeldLock[] = []
   for (const messages of steps) {
-    events.push(...(await player.play({ session, messages })).flat())
+    const sentMs = performance.now()
+    const responses = (await player.play({ session, messages })).flat()
+    events.push(...responses)
+    // A ROLLBACK also succeeds in a transaction that has lost its locks.
+    if (!responses.some(isProblem) && (ending === 'commit' || !responses.includes('C ROLLBACK')))
+      for (const lock of held) lock.untilMs = sentMs
+    for (const { key, item } of unanswered.splice(0, responses.filter((event) => event.startsWith('D ')).length)) {
+      const lock = { key, session, fromMs: performance.now(), untilMs: 0 }
+      if (locks && item === '') for (const list of [held, allLocks]) list.push(lock)
+    }
     if (events.some(isProblem))
       return [...events, ...(await player.play({ session, messages: [sync, query('rollback')] })).flat()]
   }
@@ -121,13 +148,14 @@ export const playConcurrent = async (
     (event.startsWith('E 40001 #') && mayConflict) ||
     acceptedAs(event, { profile, fault: gate && profile.fault, sql: '', history: '' }) !== undefined
   const observations: Observation[] = []
+  const locks: HeldLock[] = []
   const log: string[] = []
   const unexpected: string[] = []
   const playSession = async (session: number): Promise<void> => {
     for (const [at, transaction] of script.transactions.entries()) {
       if (transaction.session !== session) continue
       const startMs = performance.now()
-      const events = await playTransaction(player, transaction)
+      const events = await playTransaction(player, transaction, locks)
       const endMs = performance.now()
       log.push(`transaction ${at + 1}, ${startMs.toFixed(1)} to ${endMs.toFixed(1)} ms: ${events.join('  ')}`)
       const problems = events.filter(isProblem)
@@ -142,6 +170,8 @@ export const playConcurrent = async (
   await Promise.all(sessions.map(playSession))
   if (unexpected[0] !== undefined)
     throw new Failure(`concurrent: unexpected ${generalize(unexpected[0])}`, log.join('\n'))
+  if (profile.writesOnAllNodes !== true && locks.some((one) => locks.some((other) => overlap(one, other))))
+    throw new Failure('concurrent: two sessions have held one row lock', log.join('\n'))
   return async () => {
     const final = (await cluster.readEverywhere(selectLists)).map((row) => row.slice(row.indexOf('|') + 1))
     if (hasSerialOrder(observations, final)) return ['has a serial order']

@@ -8,7 +8,7 @@ import { describeDifference, Failure } from '../differential/failure.ts'
 import { until } from '../wait.ts'
 import { acceptedAs, sinceFixedSnapshot, type Circumstances } from './accepted.ts'
 import type { Responses } from './client.ts'
-import { disconnected, hang, isCompletion, isError, isFatal } from './codec.ts'
+import { hang, isCompletion, isError, isFatal } from './codec.ts'
 import { compareResponses } from './compare.ts'
 import type { Lane, Side } from './environment.ts'
 import { expectedResponses, outcomesOf, withoutPartialResults, type Interruption, type Outcome } from './outcomes.ts'
@@ -24,13 +24,6 @@ import { plainSpelling, selectSettings } from './statements.ts'
 export type Verdict = () => Promise<readonly string[]>
 
 export const inconclusive = 'not compared, because a step waits for another session'
-
-/**
- * The pool replays a transaction after PostgreSQL's own 40001, which gives it a later snapshot (docs/connect.md). No run of the
- * plain server corresponds to that. The concurrent scripts check such replays.
- */
-const isReplayed = ({ profile }: Lane, expected: Responses): boolean =>
-  !profile.target.includes('node') && expected.flat().some((event) => event.startsWith('E 40001'))
 
 /** A try-lock that waits for two seconds for another node returns false (docs/multi-node.md). That happens on a busy machine. */
 const mayHaveTimedOut = (sql: string, elapsedMs: number, failure: Failure): boolean =>
@@ -302,9 +295,6 @@ export const playSequential = async (lane: Lane, script: Script, gate?: FaultGat
     played.push(one)
     isInterrupted ||= one.interruptions.length > 0
     const wanted = expected.responses[at] ?? []
-    const isAnswered = !one.responses.flat().some((event) => event === hang || event === disconnected)
-    if (isAnswered && isReplayed(lane, wanted) && compareResponses(step, wanted, one.responses, true))
-      return endAt('a serialization failure')
     const difference = compareResponses(step, wanted, one.responses, false)
     if (difference && mayHaveTimedOut(log.history.slice(logged), performance.now() - startMs, difference))
       return endAt('a slow try-lock')

@@ -32,6 +32,13 @@ export type SessionChange =
  */
 export type ConnectionEvent = 'terminated' | 'oldDefaults' | 'blocksDatabaseCommand' | 'shortage'
 
+/**
+ * A lock that lasts until its transaction ends (ADR 106).
+ * - `local`: a row or table lock that a statement has requested explicitly.
+ * - `advisory`: an advisory lock, which any session of the cluster can take as soon as it is lost.
+ */
+export type LockKind = 'local' | 'advisory'
+
 /** What a request will return if its transaction commits (ADR 29). */
 export interface CommitAnnouncement {
   /** The connection's number of committed write transactions, including this one. */
@@ -53,6 +60,10 @@ export interface Report {
    * that commits, or a change to the session-level advisory locks (ADR 49). `locksRestored` revokes the request's `locksChanged`.
    */
   readonly effect?: 'externalCall' | 'procedure' | 'locksChanged' | 'locksRestored'
+  /** Accompanies an `externalCall` that stands for code which may act outside the database, possibly only in its COMMIT. */
+  readonly isExternalCode?: true
+  /** The results that follow may show the client that it has this lock. */
+  readonly lock?: LockKind
   /** Urgent. */
   readonly announcement?: CommitAnnouncement
   /** The connection's number of committed write transactions. */

@@ -38,6 +38,8 @@ export const createCatalogFacts = (
     isLargeObjectFunction: (name) => lookUp('isLargeObjectFunction', name),
     isNonVolatileBuiltin: (name) => lookUp('isNonVolatileBuiltin', name),
     endsTransactions: (name) => lookUp('endsTransactions', name),
+    mayActOutside: (name) => lookUp('mayActOutside', name),
+    mayTakeLocks: (name) => lookUp('mayTakeLocks', name),
     effectsOf: (query) => service.callSync('effectsOf', JSON.stringify(query)),
   }
 }

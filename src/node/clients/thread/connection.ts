@@ -124,6 +124,7 @@ const optionsOf = (
     terminateBackend: () => node.call('terminateBackend', pid),
     crashSignal: (sql) =>
       node.call('findCrash').then((crash) => (crash && isCausedBy(crash, pid, sql) ? crash.signal : undefined)),
+    isServerReady: () => node.call('isServerReady'),
     backendCpuMs: () => processCpuMs(pid),
     committed: (xid) => node.call('committed', xid),
     log,
@@ -156,6 +157,7 @@ const startSession = (context: ThreadContext, opened: Opened): Running<SessionCo
     handleCommitStep: (upcall, words) => upcall === upcalls.current && session.handleCommitStep(words),
     admitExternalCall: (upcall, call, repeatable) =>
       upcall === upcalls.current ? session.admitExternalCall(call, repeatable) : cancelledError(),
+    surrenderLocks: () => session.surrenderLocks(),
     reserved() {
       reservation.isUsed = true
       if (status.state === 'idle' || status.state === 'failed') reservation.release()

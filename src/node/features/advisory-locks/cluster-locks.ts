@@ -23,7 +23,7 @@ import { watchLeases, type LeaseServices, type LockReporter, type SessionUpcalls
 import { createLockCache } from './lock-cache.ts'
 import { createLockRows, lockLeases } from './lock-rows.ts'
 import { createLockSession } from './lock-session.ts'
-import { createLockTransfer } from './transfer.ts'
+import { createLockTransfer, type TransferOptions } from './transfer.ts'
 import { createLockWaitMonitor } from './wait-monitor.ts'
 import { createRounds, unusedLockRetentionMs } from './rounds.ts'
 
@@ -36,6 +36,7 @@ export interface ClusterLocksOptions extends LeaseServices {
   readonly now: () => number
   /** Called when another node has expired this node's locks. */
   readonly onTaken: () => void
+  readonly evict: TransferOptions['evict']
 }
 
 export interface ClusterLocks {
@@ -134,7 +135,8 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
   return {
     enter: (pid, end) =>
       createLockSession({ locks, fence, now, after, open, onLost, kick, isUsed: () => isUsed }, holders, pid, end),
-    transfer: (isMoving) => createLockTransfer({ node, locks, after, open, onLost, kick, isMoving }),
+    transfer: (isMoving) =>
+      createLockTransfer({ node, locks, after, open, onLost, kick, isMoving, evict: options.evict }),
     lockReports: () =>
       [...locks.all.values()].flatMap(({ requests }) =>
         [...requests].map(({ id, pid, shared }) => {

@@ -13,6 +13,10 @@ export const advisoryLocks: Feature = {
     const locks = createClusterLocks({
       ...host.leases('locks', lockTable),
       now: host.now,
+      evict(pid) {
+        const status = host.clients.get(pid)?.status
+        if (status) status.isEvicted = true
+      },
       onTaken: () => log.warn({ database: name }, 'another node expired the advisory locks of this unresponsive node'),
     })
     host.lockReporters.add(locks.lockReports)

@@ -40,7 +40,18 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET client_min_m
 BEGIN
   RAISE NOTICE USING MESSAGE = 'taken', ERRCODE = '@upcallSqlState@';
 END $$;
-REVOKE ALL ON FUNCTION allwrite.ask_for_lock(integer, bigint, boolean, boolean), allwrite.lock_taken() FROM PUBLIC;
+
+-- The same, and also whether the transaction now holds the lock until it ends (session/transaction/session-locks.ts).
+CREATE OR REPLACE FUNCTION allwrite.lock_taken(is_held boolean) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET client_min_messages = notice AS $$
+BEGIN
+  IF session_user = 'allwrite' THEN RETURN false; END IF;
+  RAISE NOTICE USING MESSAGE = 'taken', ERRCODE = '@upcallSqlState@',
+    DETAIL = CASE WHEN is_held THEN 'transaction' ELSE '' END;
+  RETURN true;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.ask_for_lock(integer, bigint, boolean, boolean), allwrite.lock_taken(),
+  allwrite.lock_taken(boolean) FROM PUBLIC;
 
 -- Tells the agent that the session's count of a session-level lock is about to change (NULL), or by how much it has
 -- changed (session/transaction/session-locks.ts). The functions that unlock remain after a downgrade to 0.3.0. Its agent

@@ -28,13 +28,15 @@ export interface TransferOptions {
   /** Starts a round. */
   readonly kick: () => void
   readonly isMoving: () => boolean
+  /** Records that the agent is about to terminate a backend, which a pool may then replace. */
+  readonly evict: (pid: number) => void
 }
 
 const pollMs = 5
 
 /** Returns whether the session may release the lock, or undefined if that is not decided yet. */
 async function offer(
-  { node, locks, open, kick }: TransferOptions,
+  { node, locks, open, kick, evict }: TransferOptions,
   id: LockId,
   mode: Strength,
   heir: number,
@@ -50,7 +52,10 @@ async function offer(
   kick()
   const isSettled = lock.given.size === 0
   const waiters = ((await rows.users([id])).get(id) ?? []).filter(({ waits }) => waits)
-  for (const { pid } of waiters) await rows.terminate(pid)
+  for (const { pid } of waiters) {
+    evict(pid)
+    await rows.terminate(pid)
+  }
   return isSettled && waiters.length === 0 ? true : undefined
 }
 

@@ -151,6 +151,8 @@ export class Channel {
   roundTripCount = 0
   /** True if the backend has closed the connection during a round trip, without an error. It may have crashed. */
   hasVanished = false
+  /** True if a round trip was in progress when the connection closed. */
+  wasBusy = false
   #isDestroyed = false
   #pauseWanted = false
   #ignoresBackPressure = false
@@ -417,7 +419,8 @@ export class Channel {
   #close(): void {
     const roundTrips = this.#roundTrips
     this.#roundTrips = []
-    this.hasVanished = roundTrips.length > 0 && !this.#isDestroyed && this.#backend.fatal === undefined
+    this.wasBusy = roundTrips.length > 0
+    this.hasVanished = this.wasBusy && !this.#isDestroyed && this.#backend.fatal === undefined
     this.#hooks.closed(this.#backend.fatal)
     for (const roundTrip of roundTrips) roundTrip.listener.reject(new BackendLost())
   }

@@ -11,7 +11,7 @@
  *    transaction at a time. A statement that arrives meanwhile joins the next transaction. A lone statement does not
  *    wait.
  * 2. If one statement fails or has to wait for a row lock, or the batch keeps losing conflicts, the batch is rolled
- *    back and each statement runs alone.
+ *    back and each statement runs alone. One that an operator has cancelled or terminated does not run again.
  * 3. A slow transaction delays the queue for at most {@link BatchingDelay.slowMs}. The next one then starts without waiting for
  *    it.
  * 4. Nothing is batched while another node has reserved tables, because one delayed statement would delay its whole batch.
@@ -19,6 +19,7 @@
  * @module
  */
 import type { Core } from '../core.ts'
+import { wasKilled } from '../backend/killed.ts'
 import type { Settings } from '../backend/settings-cache.ts'
 import type { BatchTarget } from '../../statement/contract.ts'
 import type { BatchedStatement } from './member.ts'
@@ -206,13 +207,19 @@ class Queue {
       // Another client's cancel must not hit what the leader runs next.
       if (core.bruteForce.passing) await core.bruteForce.passing
       this.#unpipelinedRuns = conflicts > 0 ? unpipelinedRuns : Math.max(0, this.#unpipelinedRuns - 1)
-      for (const { resolve, cancelled } of members) resolve(answered ? 'answered' : cancelled ? 'cancelled' : 'alone')
+      // A client's cancel hits whichever statement is running.
+      const error = answered || members.some(({ cancelled }) => cancelled) ? undefined : transaction.cancelError
+      const failed = error && transaction.interrupted
+      if (error) failed?.fail(error)
+      for (const { member, resolve, cancelled } of members)
+        resolve(answered || member === failed ? 'answered' : cancelled ? 'cancelled' : 'alone')
     } catch (thrown) {
       // The leader's session ends. The other statements were either never submitted, or their outcome is unknown.
       const unknown = core.state === 'submitted'
+      const killed = !unknown && (await wasKilled(core)) ? transaction.interrupted : undefined
       for (const waiting of members) {
         if (unknown || waiting === leader) waiting.reject(thrown)
-        else waiting.resolve('alone')
+        else waiting.resolve(waiting.member === killed ? 'cancelled' : 'alone')
       }
     }
   }

@@ -20,7 +20,7 @@ import {
   noParameters,
   textParameters,
 } from '../../../wire/pgwire/batches.ts'
-import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
+import { isCancel, type ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { close, describe, parse } from '../../../wire/pgwire/messages.ts'
 import { captureWithRowLocks, exchangePrepared, FirstColumns, pushCapture } from '../transaction/capture-call.ts'
 import { watchClassification } from '../transaction/classification-watch.ts'
@@ -73,6 +73,11 @@ class Pipeline {
   /** The results of the agent's final statements, which have no other recipient. */
   readonly results = new FirstColumns()
 
+  /** The recipient of the statement that is running, or that has failed. */
+  get current(): Recipient | undefined {
+    return this.#recipients[this.#answered]
+  }
+
   /** Executes the statement that was bound last. */
   execute(recipient: Recipient): void {
     this.batch.messages.push(executeUnnamed)
@@ -110,6 +115,7 @@ export class BatchTransaction {
   #isLikeAlone = false
   /** The server's error for one of the statements. */
   #error: SharedError | undefined
+  #pipeline: Pipeline | undefined
 
   /**
    * @param settings the settings that all members share
@@ -136,6 +142,16 @@ export class BatchTransaction {
       if (result.position !== undefined) await this.#core.options.nodeApi.whenApplied(result.position)
     }
     return { answered: false, conflicts }
+  }
+
+  /** The statement that was running when the batch failed, if it was one of the members. */
+  get interrupted(): BatchedStatement | undefined {
+    return this.#members.find((member) => member === this.#pipeline?.current)
+  }
+
+  /** The server's error, if a cancel or a statement timeout has ended the batch. */
+  get cancelError(): Buffer | undefined {
+    return this.#error && isCancel(this.#error.fields) ? this.#error.frame : undefined
   }
 
   async #attempt(pipelined: boolean): Promise<'answered' | 'failed' | Conflict> {
@@ -258,7 +274,7 @@ export class BatchTransaction {
 
   #statements(): Pipeline {
     const { prepared } = this.#core
-    const pipeline = new Pipeline()
+    const pipeline = (this.#pipeline = new Pipeline())
     const { batch } = pipeline
     const { messages } = batch
     const executeOwn = (sql: Buffer, recipient: Recipient): void => {

@@ -19,6 +19,7 @@ export const errorFrame = (error: AllwriteError, severity: 'ERROR' | 'FATAL' = '
  * @param call the target of the call that prevented a retry
  */
 export function conflictError(conflict: Conflict, committed = 0, call?: string): AllwriteError {
+  if (conflict.isMoved) return writeNodeMovedError()
   const cause =
     conflict.whyUnprepared === undefined
       ? `concurrent update${conflict.isLocal ? '' : ' on another node'}`
@@ -33,6 +34,12 @@ export function conflictError(conflict: Conflict, committed = 0, call?: string):
     about: splitTableName(conflict.table),
   })
 }
+
+export const writeNodeMovedError = (): AllwriteError =>
+  new AllwriteError('conflict', 'could not keep the locks of the transaction', {
+    detail: 'The write node has moved, and the transaction did not finish in time.',
+    hint: 'Retry the transaction.',
+  })
 
 /** Returns the error for a session whose prepared transaction was rolled back, which does not undo a SET. */
 export const settingsKeptError = (): AllwriteError =>

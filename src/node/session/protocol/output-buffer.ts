@@ -93,6 +93,11 @@ export class BufferedOutput extends ClientOutput {
     if (this.encodeReport) this.pass(this.encodeReport(report))
   }
 
+  /** If the client is a pool, adds a report that causes no write of its own. */
+  reportWithNext(report: Report): void {
+    if (this.encodeReport) this.postpone([this.encodeReport(report)])
+  }
+
   /** Adds messages that are not worth a write of their own. They are sent with the next output, ahead of it. */
   postpone(messages: readonly Buffer[]): void {
     this.endRun()

@@ -182,7 +182,7 @@ export async function fakeSession(
   await loadParser()
   const classifier = createStatementClassifier({
     rules: statementRules,
-    catalogFacts: emptyCatalogFacts,
+    catalogFacts: { ...emptyCatalogFacts, mayActOutside: () => false, mayTakeLocks: () => false },
     cacheBytesMax: 1e5,
   })
   const [backendSocket, served] = await pair()

@@ -14,6 +14,7 @@ import type {
 import { isJournaled, type Changes, type Plan } from '../../statement/plan.ts'
 import { hasCodedParameters, isStillReadOnly } from '../protocol/bound-statement.ts'
 import { reclassify } from '../protocol/decode-sql.ts'
+import { recordLock } from './session-locks.ts'
 import { recordAllocation } from './proven-code.ts'
 
 const cursorCommands: ReadonlySet<string> = new Set(['FETCH', 'MOVE', 'CLOSE CURSOR', 'CLOSE CURSOR ALL'])
@@ -152,6 +153,7 @@ function recordWrite(core: Core, statement: WriteStatement, isCurrent: boolean):
   work.mayLock ||= statement.mayLock
   provenCode.mayBeShadowed ||= statement.opaque
   if (!isCurrent) return
+  if (statement.takesLocks) recordLock(core, 'local')
   if (!statement.opaque) provenCode.record(statement)
   if (core.pooled !== undefined) recordAllocation(core, sequencesOf(core, statement))
 }

@@ -24,6 +24,7 @@ import type { Core } from '../core.ts'
 import { lockTablesInAdvance, needsLocksInAdvance } from './lock-first.ts'
 import { awaitsLockPosition, recordLockingPosition, waitForLockPosition } from './locking-statements.ts'
 import { ineffectiveCommandOf } from './implicit.ts'
+import { admitStatement } from './external-calls.ts'
 import { recordEffects } from './effects.ts'
 import { catchUpBriefly, retriesMax, mayBeStaleReadError, type RequestResult } from './retry.ts'
 import { isWithheld, wantsNotices, withheldError } from '../protocol/response-rewriting.ts'
@@ -112,6 +113,8 @@ export abstract class Execution {
     if (core.hasLostImplicit) throw new TransactionAborted()
     recordStatement(core, plan.statement)
     core.step({ kind: 'statement', plan })
+    const rejection = state === 'failed' ? undefined : admitStatement(core, plan.statement)
+    if (rejection) return this.refuse(rejection)
     switch (plan.kind) {
       case 'run':
         if (plan.needsBlock && !isInBlock) return this.refuse(needsTransactionBlockError(plan.statement?.tag ?? ''))

@@ -1,11 +1,15 @@
 /**
- * Ensures that the cluster never repeats a call to an external service, such as a Lambda invocation (ADR 80). A rollback
- * cannot undo such a call, so neither the agent nor a pool may run its request again.
+ * Ensures that the cluster never repeats an effect outside the database, such as a Lambda invocation or a dblink call (ADR 80). A rollback
+ * cannot undo such an effect, so neither the agent nor a pool may run its request again.
  *
  * @module
  */
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
+import { anyCode } from '../../statement/code/summary.ts'
+import type { ClassifiedStatement, Reach } from '../../statement/contract.ts'
 import type { Core } from '../core.ts'
+import { reclassify } from '../protocol/decode-sql.ts'
+import { writeNodeMovedError } from '../protocol/errors.ts'
 
 const rejection = (call: string, detail: string): AllwriteError =>
   new AllwriteError('conflict', `cannot call ${call} in this transaction`, { detail, hint: 'Retry the transaction.' })
@@ -33,4 +37,31 @@ export function admitExternalCall(core: Core, call: string, repeatable: boolean)
     call,
     'The connection to another node was lost during this statement, which may already have made the call.',
   )
+}
+
+const externalCode = 'code that may act outside the database'
+
+/** Returns an error if the statement must not run. Otherwise records whether it may act outside the database. @param statement undefined for unknown code */
+export function admitStatement(core: Core, statement: ClassifiedStatement | undefined): AllwriteError | undefined {
+  const { actsOutside, takesLocks } = currentReachOf(core, statement)
+  if (takesLocks && core.isOnPreviousWriteNode && core.inExplicit) return writeNodeMovedError()
+  if (!actsOutside || core.request.externalCall === externalCode) return undefined
+  core.out.reportNow({ effect: 'externalCall', isExternalCode: true })
+  core.request.externalCall = externalCode
+  if (!core.request.isReplay) return undefined
+  return new AllwriteError(
+    'unavailable',
+    'lost connection to node during a statement that may act outside the database',
+    {
+      sqlState: '08007',
+      detail: 'The statement has changed nothing in this cluster, but it may have had its other effects.',
+      hint: 'Check those effects before you run it again.',
+    },
+  )
+}
+
+function currentReachOf(core: Core, statement: ClassifiedStatement | undefined): Reach {
+  if (statement === undefined) return core.options.catalogFacts().mayActOutside(anyCode) ? { actsOutside: true } : {}
+  const [now = statement] = statement.kind === 'write' ? reclassify(core, statement) : []
+  return now.kind === 'write' || now.kind === 'copy_in' ? now : {}
 }

@@ -5,10 +5,15 @@
  * The lock functions send one notice before they change a lock, and one with the result. A cancel can arrive between the
  * change and the second notice, so a call without a result counts as a change.
  *
+ * A client may also rely on the locks of its transaction, such as the row of a job. A pool must know of those before it replays (ADR 106).
+ *
  * @module
  */
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
+import type { LockKind } from '../../../wire/pgwire/report.ts'
 import { upcallSqlState } from '../../catalog/sql/builtins.ts'
+import type { BufferedOutput } from '../protocol/output-buffer.ts'
+import type { Transaction } from './state.ts'
 
 /** Once a request has changed this many locks, it counts as a change even if it restores all of them. */
 export const trackedLocksMax = 1_000
@@ -52,3 +57,23 @@ export class SessionLockChanges {
     else this.#changes.set(lock, net)
   }
 }
+
+/** The parts of a session's core that {@link recordLock} uses. */
+interface LockingSession {
+  readonly work: Transaction
+  readonly request: object
+  readonly out: BufferedOutput
+}
+
+/** Records that the transaction has a lock, or is about to request one. A pool learns of it with the statement's result. */
+export function recordLock({ work, request, out }: LockingSession, lock: LockKind): void {
+  work.holdsLocalLocks ||= lock === 'local'
+  const reported = (work.reportedLocks ??= {})
+  if (reported[lock] === request) return
+  reported[lock] = request
+  out.reportWithNext({ lock })
+}
+
+/** Returns true for the notice of a transaction-level advisory lock (features/advisory-locks/schema.sql). */
+export const isTransactionLockNotice = ({ sqlState, detail, where }: ErrorFields): boolean =>
+  sqlState === upcallSqlState && detail === 'transaction' && where?.startsWith(noticeContext) === true

@@ -8,6 +8,7 @@
 import type { Position } from '../../../core/ids.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
+import type { LockKind } from '../../../wire/pgwire/report.ts'
 import type { Batch, Conflict } from '../../contract.ts'
 import type { TransactionModes } from '../../statement/contract.ts'
 import type { Plan } from '../../statement/plan.ts'
@@ -83,6 +84,10 @@ export class Transaction {
   journaled = false
   /** True if the transaction may hold locks on rows or tables that it did not write. */
   mayLock = false
+  /** True if it may have requested row or table locks explicitly (session-locks.ts). */
+  holdsLocalLocks = false
+  /** For each kind of lock, the last request in which a pool was told of it. */
+  reportedLocks: Partial<Record<LockKind, object>> | undefined
   /** True if the schema changed while one of its statements was classified or run. */
   schemaChanged = false
   /**

@@ -6,32 +6,50 @@
  */
 import { rowOf } from '../../catalog/lookups.ts'
 import { queriesOf, readProceduralBody, type FunctionBody } from './function-body.ts'
+import { summarizeSource, type CodeSummary } from './summary.ts'
 
 /** A longer body stays opaque. This bounds the agent's memory and the time that parsing blocks it. */
 const sourceBytesMax = 16 * 1024
+/** The same for the search for names (reach.ts). A longer body counts as dynamic SQL that takes locks. */
+const searchedBytesMax = 256 * 1024
+
+/** The libraries whose volatile functions have no effects outside the database. */
+const containedLibraries =
+  `address_standardizer amcheck autoinc bloom insert_username lo moddatetime pageinspect pg_buffercache pg_freespacemap
+  pg_logicalinspect pg_prewarm pg_stat_statements pg_trgm pg_visibility pg_walinspect pgcrypto pgrowlocks pgstattuple pgxml postgis
+  postgis_raster refint isn sslinfo tablefunc tcn uuid-ossp vector plpgsql _int ltree hstore`.split(/\s+/)
 
 /**
  * `readable` functions are ordinary SQL and PL/pgSQL functions of the user that set nothing but their search_path.
  *
  * Argument defaults and SQL-standard bodies are stored as trees. Deparsing them would lock their tables, and so could
  * wait for an open schema change. `stored` is therefore a query that only names their functions and relations.
+ *
+ * `reach` is set if the source does not tell what the function does. Allwrite's own functions report their effects at run time.
  */
 export const definitionsSql = `
   SELECT p.oid::text, n.nspname, p.proname, CASE WHEN f.readable THEN l.lanname END AS language,
-    CASE WHEN f.readable THEN p.prosrc END AS source,
+    CASE WHEN f.readable OR r.reach IS NULL THEN p.prosrc END AS source,
     CASE WHEN f.readable AND l.lanname = 'plpgsql'
          THEN '(' || pg_catalog.pg_get_function_identity_arguments(p.oid) || ') RETURNS ' || pg_catalog.pg_get_function_result(p.oid) END AS signature,
-    CASE WHEN f.readable AND t.tree <> '' THEN pg_catalog.concat('SELECT ',
+    CASE WHEN (f.readable OR r.reach IS NULL) AND t.tree <> '' THEN pg_catalog.concat('SELECT ',
       (SELECT pg_catalog.string_agg(DISTINCT pg_catalog.format('%s.%I()', g.pronamespace::pg_catalog.regnamespace, g.proname), ', ')
          FROM pg_catalog.regexp_matches(t.tree, ':(?:funcid|aggfnoid|winfnoid) (\\d+)', 'g') m, ${rowOf('pg_proc', 'm[1]::oid')} g),
       ' FROM ' || (SELECT pg_catalog.string_agg(DISTINCT pg_catalog.format('%s.%I', c.relnamespace::pg_catalog.regnamespace, c.relname), ', ')
-         FROM pg_catalog.regexp_matches(t.tree, ':relid (\\d+)', 'g') m, ${rowOf('pg_class', 'm[1]::oid')} c)) END AS stored
+         FROM pg_catalog.regexp_matches(t.tree, ':relid (\\d+)', 'g') m, ${rowOf('pg_class', 'm[1]::oid')} c)) END AS stored,
+    r.reach, (t.tree ~ ':hasForUpdate true')::text AS locks
   FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace JOIN pg_catalog.pg_language l ON l.oid = p.prolang,
     LATERAL (SELECT pg_catalog.concat(p.proargdefaults::text, p.prosqlbody::text) AS tree OFFSET 0) t,
     LATERAL (SELECT CASE WHEN p.prokind = 'f' AND l.lanname IN ('sql', 'plpgsql') AND n.nspname !~ '^(pg_|allwrite$)' THEN
       pg_catalog.octet_length(p.prosrc) <= ${sourceBytesMax} AND p.prosupport::oid = 0
       AND NOT EXISTS (SELECT FROM pg_catalog.unnest(p.proconfig) s WHERE s !~ '^search_path=')
-      AND t.tree !~ ':commandType [^1]|:hasForUpdate true|:rowMarks \\(|TABLESAMPLECLAUSE' END AS readable OFFSET 0) f
+      AND t.tree !~ ':commandType [^1]|:hasForUpdate true|:rowMarks \\(|TABLESAMPLECLAUSE' END AS readable OFFSET 0) f,
+    LATERAL (SELECT CASE WHEN n.nspname ~ '^(pg_allwrite|(allwrite|aws_(s3|lambda|commons))$)' OR n.nspname = 'pg_catalog' AND p.proowner = 10 THEN 'none'
+      WHEN p.prokind = 'a' THEN 'none'
+      WHEN l.lanname = 'c' AND p.provolatile = 'v' AND p.probin !~ '(^|/)(${containedLibraries.join('|')})(-[0-9.]+)?$' THEN 'outside'
+      WHEN l.lanname IN ('c', 'internal') THEN 'none'
+      WHEN NOT l.lanpltrusted THEN 'outside'
+      WHEN pg_catalog.octet_length(p.prosrc) > ${searchedBytesMax} THEN 'any' END AS reach OFFSET 0) r
   WHERE p.oid >= 16384`
 
 export interface UserFunction {
@@ -39,6 +57,7 @@ export interface UserFunction {
   readonly schema: string
   /** Returns undefined if the function may do more than run the body's queries. */
   readonly body: () => FunctionBody | undefined
+  readonly summary: () => CodeSummary
 }
 
 export interface UserFunctions {
@@ -49,11 +68,20 @@ export interface UserFunctions {
 type Row = readonly (string | null)[]
 
 function readBody([, , , language, source, signature, stored]: Row): FunctionBody | undefined {
-  if (source == null) return undefined
+  if (language == null || source == null) return undefined
   const body =
     language === 'sql' ? queriesOf(source) : signature == null ? undefined : readProceduralBody(signature, source)
   const more = queriesOf(stored ?? '')
   return body && more && [...body, ...more]
+}
+
+function readSummary([, , , , source, , stored, reach, locks]: Row): CodeSummary {
+  const summary = summarizeSource(reach === 'any' ? 'execute' : reach == null ? `${source} ; ${stored ?? ''}` : '')
+  return {
+    names: summary.names,
+    actsOutside: summary.actsOutside || reach === 'outside',
+    takesLocks: summary.takesLocks || reach === 'any' || locks === 'true',
+  }
 }
 
 /** Returns a function that indexes the rows of {@link definitionsSql}. It keeps the functions that have not changed. */
@@ -78,5 +106,11 @@ export function createFunctionIndexer(): (rows: readonly Row[]) => UserFunctions
 
 function functionOf(row: Row): UserFunction {
   let read: { readonly body: FunctionBody | undefined } | undefined
-  return { oid: Number(row[0]), schema: row[1] ?? '', body: () => (read ??= { body: readBody(row) }).body }
+  let summary: CodeSummary | undefined
+  return {
+    oid: Number(row[0]),
+    schema: row[1] ?? '',
+    body: () => (read ??= { body: readBody(row) }).body,
+    summary: () => (summary ??= readSummary(row)),
+  }
 }

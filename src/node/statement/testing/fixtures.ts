@@ -59,7 +59,8 @@ export const fixtureContext: CatalogFacts = {
   hasCodedTypes: false,
   hasUserOperators: false,
   hasUserCasts: false,
-  hasExternalEffects: false,
+  mayActOutside: () => false,
+  mayTakeLocks: () => false,
 }
 
 /** A classifier shared by the tests of one file, with helpers that classify a single statement. */

@@ -15,7 +15,7 @@ import { Status } from '../../../wire/pgwire/messages.ts'
 /** Closes the connection as soon as no response can be lost. The session then recovers as from any lost connection. */
 export async function abandonConnection(session: PooledSession, server: ServerConnection): Promise<void> {
   const { request } = session.transaction
-  if (server.hasStalled && session.status === Status.open)
+  if ((server.hasStalled && session.status === Status.open) || session.transaction.lockRequest)
     session.transaction.endLockRecovery ??= session.context.lockRecovery.begin(server.database)
   if (request === undefined || session.transaction.ended || session.pinned || !server.busy) return server.destroy()
   // The pool can build the response to a COMMIT itself, so waiting for it would only delay the failover.

@@ -1,5 +1,6 @@
 /**
- * Hides serialization failures (40001) from the client. The transaction is rolled back and replayed, and the error is
+ * Hides conflicts between nodes (40001) from the client. PostgreSQL's own serialization failures are reported.
+ * The transaction is rolled back and replayed, and the error is
  * dropped if the replay reproduces everything that the client has already received. The number of replays is bounded,
  * and the last conflict is reported unchanged. The rejected import of another node's snapshot is hidden in the same way
  * (snapshot-import.ts), and so is an agent's declining of a request (routing/router.ts).
@@ -27,10 +28,14 @@ interface Owner {
     readonly settings: { readonly replay: boolean; readonly maskConflicts: readonly string[] }
     readonly routes: { at(node: number): unknown }
   }
-  readonly transaction: { readonly recording: { readonly lost: boolean }; readonly changes: ReadonlySet<string> }
+  readonly transaction: {
+    readonly recording: { readonly lost: boolean }
+    readonly changes: ReadonlySet<string>
+    readonly lockRequest: unknown
+  }
   readonly state: { readonly pins: ReadonlySet<string> }
   readonly mayHaveCommitted: boolean
-  mustReportConflict(isFromServer: boolean): boolean
+  mustReportConflict(): boolean
   sendError(error: AllwriteError): void
   readonly router: { follows(sqlState: string): boolean; lostConflict(table?: string): void }
 }
@@ -78,10 +83,11 @@ export class ConflictMasker {
    */
   intercept(session: Owner, fields: ErrorFields): boolean {
     const { context, kind, state } = session
-    const { recording, changes } = session.transaction
+    const { recording, changes, lockRequest } = session.transaction
     // The router must also learn of a request that cannot be replayed, so that the client's retry is not declined again.
     const isDeclined = session.router.follows(fields.sqlState)
-    if (fields.sqlState === '40001' && !isFromServer(fields)) session.router.lostConflict(fields.table)
+    const isConflict = fields.sqlState === '40001' && !isFromServer(fields)
+    if (isConflict) session.router.lostConflict(fields.table)
     if (recording.lost) {
       if (fields.sqlState !== declinedStates.mayWrite) return false
       session.sendError(cannotMoveError())
@@ -98,9 +104,9 @@ export class ConflictMasker {
     const { replay, maskConflicts } = context.settings
     const exporter = this.exporter === undefined ? exporterOf(fields, state.pins) : undefined
     if (exporter !== undefined && context.routes.at(exporter) !== undefined) this.exporter = exporter
-    else if (fields.sqlState !== '40001' || !replay || !masksConflicts(maskConflicts, kind.user, kind.database))
-      return false
-    else if (session.mustReportConflict(isFromServer(fields))) return false
+    else if (!isConflict || !replay || !masksConflicts(maskConflicts, kind.user, kind.database)) return false
+    // The rollback has released the locks that the client relies on.
+    else if (lockRequest !== undefined || session.mustReportConflict()) return false
     this.#isHiding = true
     if (fields.sqlState === '40001') this.#lastHidden = fields
     this.#count++

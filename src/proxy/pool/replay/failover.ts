@@ -6,6 +6,7 @@
  *    connection so that it can commit nothing more. An uncommitted transaction is therefore safe to replay.
  * 2. A transaction continues on another node only if the replay reproduces, byte for byte, the responses that its
  *    client has received. Otherwise it fails with 40001.
+ * 3. It also fails if another session may have held one of the locks that its client has seen (ADR 106).
  *
  * @module
  */
@@ -58,11 +59,12 @@ const reroutedError = (): AllwriteError =>
 
 const noReplayDetails: Readonly<Record<NoReplayReason | 'size', string>> = {
   size: 'the transaction is too large for the pool to replay',
-  'external call': 'a replay would repeat a call to an external service',
+  'external call': 'a replay would repeat a call to an external service, or another effect outside the database',
   commit: 'a replay would repeat the commit of the previous transaction',
   cancel: 'a replay would repeat a cancelled statement',
   'failed request': 'a replay could commit a request that has failed',
   'advisory lock': 'a replay would repeat a change to a session-level advisory lock',
+  'transaction lock': 'another session may have held its advisory lock since',
   'failed copy': 'a replay would lack the data of a COPY that has failed',
 }
 
@@ -71,6 +73,20 @@ const notReplayableError = (reason: NoReplayReason | undefined): AllwriteError =
     detail: `The connection to its node was lost, and ${noReplayDetails[reason ?? 'size']}.`,
     hint:
       reason === 'external call' ? 'Retry the transaction if the call is safe to repeat.' : 'Retry the transaction.',
+  })
+
+const lockLostError = (): AllwriteError =>
+  new AllwriteError('conflict', 'could not continue the transaction on another node', {
+    detail: 'The connection to its node was lost, and another session may have held its row or table locks since.',
+    hint: 'Retry the transaction.',
+  })
+
+const externalOutcomeError = (): AllwriteError =>
+  new AllwriteError('unavailable', 'lost connection to node during a transaction that may act outside the database', {
+    sqlState: '08007',
+    detail:
+      'The transaction has changed nothing in this cluster, but it may have committed on a foreign server, or had other effects.',
+    hint: 'Check those effects before you run it again.',
   })
 
 const suspectError = (): AllwriteError =>
@@ -133,6 +149,8 @@ export async function recoverSession(session: PooledSession): Promise<void> {
     session.transaction.comparison = undefined
     return openFailed(session)
   }
+  if (session.transaction.lockRequest && mayRecoverLocks(session))
+    session.transaction.endLockRecovery ??= session.context.lockRecovery.begin(server.database)
   // A planned move ends the wait for an advisory lock, however often it recurs (ADR 97).
   const isMoved = server.isLeaving || (hasChangedLocks && isTermination(server.fatal))
   const isCounted = !isMoved && !isSameFailure(session, server)
@@ -160,15 +178,31 @@ async function decide(
   session.transaction.comparison = undefined
   if (server.crashSignal !== undefined) return crashError(server.crashSignal)
   // The client knows that the request has failed. If its replay succeeded, it would commit before the pool could compare the responses.
-  if (request?.view.hasError && (session.status === Status.idle || summaryOf(request, session.state).mayCommit))
-    recording.forbid('failed request')
+  const mayCommit =
+    request !== undefined && (session.status === Status.idle || summaryOf(request, session.state).mayCommit)
+  if (mayCommit && request.view.hasError) recording.forbid('failed request')
+  if (mayCommit && session.transaction.hasExternalCode) return externalOutcomeError()
   if (recording.lost) return notReplayableError(recording.noReplayReason)
+  if (!mayRecoverLocks(session)) return lockLostError()
   if (session.transaction.losses > lossesMax || (request && request.losses > lossesOfRequestMax)) return suspectError()
   session.transaction.changes.clear()
   session.state.sequences.rewind()
   signal.throwIfAborted()
   await borrowConnection(session)
   return 'open'
+}
+
+/**
+ * Returns false if the client has seen a row or table lock that a replay cannot take before all other sessions. The running request
+ * is replayed only with theirs, and other proxies do not wait at all.
+ */
+const mayRecoverLocks = ({ transaction: { lockRequest, request, recording }, context }: PooledSession): boolean =>
+  lockRequest === undefined || (lockRequest !== request && !recording.lost && context.routes.isOnlyProxy)
+
+/** Returns true if another transaction may have had those locks on the session's new connection. */
+function mayHaveLostLocks({ transaction: { lockRequest, term }, context, server }: PooledSession): boolean {
+  if (lockRequest === undefined || server === undefined) return false
+  return term === undefined || !context.lockRecovery.isFirstOn(server.database, server.target.node, term)
 }
 
 /**
@@ -230,7 +264,8 @@ export async function replayAfterConflict(session: PooledSession): Promise<void>
   session.transaction.comparison = undefined
   session.context.counts.masked++
   const { router } = session
-  if (router.isRedirected && (conflicts.exporter ?? router.node ?? server.target.node) !== server.target.node) {
+  const mayMove = router.isRedirected || (server.isLeaving && !session.pinned)
+  if (mayMove && (conflicts.exporter ?? router.node ?? server.target.node) !== server.target.node) {
     // The statements may have left state that survives a rollback, such as currval(), so the connection is not reused.
     session.dropServer()
     return replayOnNextConnection(session)
@@ -311,10 +346,13 @@ async function replayOnNextConnection(session: PooledSession): Promise<void> {
 async function replayTransaction(session: PooledSession): Promise<boolean> {
   const { recording, request: current } = session.transaction
   session.state.statements.rewind()
+  session.transaction.unseenLock = undefined
   const restorer = new Restorer(session)
   const mismatch = (): Promise<false> => failMismatchedReplay(session).then(() => false)
+  const lockLost = (): Promise<false> => lose(session, lockLostError()).then(() => false)
   for (const request of recording.requests) {
     if (request === current) break
+    if (mayHaveLostLocks(session)) return lockLost()
     const was = request.delivered.answer
     await restorer.add(request)
     const comparison = (session.transaction.comparison = new ReplayComparison(request.delivered, false))
@@ -325,8 +363,11 @@ async function replayTransaction(session: PooledSession): Promise<boolean> {
     if (!comparison.equal && !(await restorer.restore(was, comparison.answer))) return mismatch()
   }
   if (!(await restorer.finish())) return mismatch()
+  if (mayHaveLostLocks(session)) return lockLost()
   session.transaction.endLockRecovery?.()
+  session.transaction.endLockRecovery = undefined
   await session.context.lockRecovery.finished(session.kind.database)
+  session.enterTerm()
   if (current && recording.requests.includes(current)) {
     session.transaction.comparison =
       current.delivered.bytes === 0 ? undefined : new ReplayComparison(current.delivered, true)

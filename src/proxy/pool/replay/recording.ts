@@ -161,10 +161,17 @@ const newRecordedRequest = (): RecordedRequest => ({
 
 /**
  * What a replay would repeat: a call to an external service (ADR 80), the commit of an earlier transaction, a cancelled
- * statement, a failed request whose COMMIT would run if it succeeded this time, a change to a session-level lock, or a
- * COPY that failed before the end of its data, the rest of which is not recorded.
+ * statement, a failed request whose COMMIT would run if it succeeded this time, a change to a session-level lock, the acquisition of
+ * a transaction-level one, or a COPY that failed before the end of its data, the rest of which is not recorded.
  */
-export type NoReplayReason = 'external call' | 'commit' | 'cancel' | 'failed request' | 'advisory lock' | 'failed copy'
+export type NoReplayReason =
+  | 'external call'
+  | 'commit'
+  | 'cancel'
+  | 'failed request'
+  | 'advisory lock'
+  | 'transaction lock'
+  | 'failed copy'
 
 /** The requests of one transaction. The running request is the last. */
 export class Recording {
@@ -178,8 +185,6 @@ export class Recording {
   hasRunStatement = false
   /** Why the transaction cannot be replayed, if the reason is not its size. */
   noReplayReason: NoReplayReason | undefined
-  /** True if a response has the tag of a SAVEPOINT. */
-  hasSavepoint = false
   /** True if a response has the tag of a COMMIT. */
   hasCommitTag = false
   #bytes = 0

@@ -168,18 +168,13 @@ export class PooledSession implements Borrower {
     return this.transaction.recording.hasCommitTag
   }
 
-  /**
-   * Returns true if the client is better off with a conflict's error than with a replay that may fail.
-   * @param isFromServer true if one PostgreSQL would report it too
-   */
-  mustReportConflict(isFromServer: boolean): boolean {
+  /** Returns true if the client is better off with a conflict's error than with a replay that may fail. */
+  mustReportConflict(): boolean {
     const { request } = this.transaction
     if (request === undefined) return false
-    // The client can still roll back to a savepoint, which a failed replay would remove.
-    if (isFromServer && this.transaction.recording.hasSavepoint) return true
     // A replay that fails in the middle of a batch closes the connection.
     if (!request.view.awaitsReady && this.hasStateOnServer) return true
-    if (!isFromServer && !request.view.hasRows) return false
+    if (!request.view.hasRows) return false
     // The replay would commit before the pool has compared the results that the client has.
     const { mayCommit, mayHaveSeveral } = summaryOf(request, this.state)
     if (!mayHaveSeveral && !request.view.hasResult) return false
@@ -233,6 +228,7 @@ export class PooledSession implements Borrower {
     const { transaction } = this
     // The client now relies on the lock. A replay would acquire it twice, or after another session has held it.
     if (transaction.hasChangedLocks && resultTypes.has(type)) transaction.recording.forbid('advisory lock')
+    if (transaction.unseenLock && type !== backendType.error && resultTypes.has(type)) transaction.recordResult()
     if (type === backendType.error) return this.onError(buffer.subarray(start, end))
     const request = transaction.comparison ? undefined : transaction.request
     if (type === backendType.complete && !hasRowCount(buffer, end)) {
@@ -386,8 +382,18 @@ export class PooledSession implements Borrower {
     const { transaction } = this
     assert(transaction.request === undefined, 'a session runs one request at a time')
     this.requestedAt = performance.now()
-    if (this.status === Status.idle) transaction.beganAt = this.requestedAt
+    if (this.status === Status.idle) {
+      transaction.beganAt = this.requestedAt
+      this.enterTerm()
+    }
     transaction.request = transaction.recording.begin()
+  }
+
+  /** Records on which node the transaction may take locks from now on. A spread read takes none. */
+  enterTerm(): void {
+    const { server, router, context } = this
+    if (server && (server.hasClaimed || router.isBalanced || router.node === server.target.node))
+      this.transaction.term = context.lockRecovery.enter(server.database, server.target.node)
   }
 
   /** Sends what must precede the first message of a request. @param isRepeated true if a lost connection may have run it */

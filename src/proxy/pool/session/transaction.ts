@@ -4,7 +4,7 @@
  * @module
  */
 import type { AllwriteError } from '../../../core/errors.ts'
-import type { Report, SessionChange } from '../../../wire/pgwire/report.ts'
+import type { LockKind, Report, SessionChange } from '../../../wire/pgwire/report.ts'
 import { ConflictMasker } from '../replay/conflict.ts'
 import { Recording, type RecordedRequest, type ReplayComparison } from '../replay/recording.ts'
 
@@ -33,7 +33,15 @@ export class Transaction {
   /** The number of connections that it has lost. */
   losses = 0
   lastLoss: { readonly node: number; readonly at: number } | undefined
-  /** Set if it has left a stalled node, and other transactions wait for its replay. */
+  /** The term in which it has started or last been replayed (replay/lock-recovery.ts). */
+  term: number | undefined
+  /** The lock that the next result may show to the client. */
+  unseenLock: LockKind | undefined
+  /** The last request that has shown the client a row or table lock. */
+  lockRequest: RecordedRequest | undefined
+  /** True if it has run code that may act outside the database. */
+  hasExternalCode = false
+  /** Set if other transactions wait for its replay. */
   endLockRecovery: (() => void) | undefined
   /** True if it has ended, and its last ReadyForQuery is withheld until the session's state has been read. */
   ended = false
@@ -55,7 +63,17 @@ export class Transaction {
     return this.changes.has('locksChanged')
   }
 
-  recordReport({ change, revokes, effect }: Report): void {
+  /** Call it when the client receives a result. From then on, it may rely on the locks that were reported. */
+  recordResult(): void {
+    if (this.unseenLock === 'advisory') this.recording.forbid('transaction lock')
+    else if (this.unseenLock === 'local') this.lockRequest = this.request ?? this.lockRequest
+    this.unseenLock = undefined
+  }
+
+  recordReport({ change, revokes, effect, lock, isExternalCode }: Report): void {
+    // The replay of a completed request shows the client nothing.
+    if (lock && this.unseenLock !== 'advisory' && this.comparison?.open !== false) this.unseenLock = lock
+    this.hasExternalCode ||= isExternalCode === true
     if (change === 'incidental') this.#incidentals = this.changes.has(change) ? this.#incidentals + 1 : 1
     if (change) this.changes.add(change)
     // Code that an earlier attempt or transaction has run may have left state.
@@ -76,7 +94,6 @@ export class Transaction {
       this.pendingError = this.conflicts.statusIfReported = undefined
     }
     this.recording.hasCommitTag ||= tag === 'COMMIT'
-    this.recording.hasSavepoint ||= tag === 'SAVEPOINT'
     this.mayKeepModes ||= tag === 'SAVEPOINT' || tag === 'COMMIT' || tag === 'ROLLBACK'
   }
 }

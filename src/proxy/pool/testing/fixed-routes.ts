@@ -62,6 +62,7 @@ export function fixedRoutes(nodes: readonly FixedNode[]): EndpointRoutes {
     // There are no events. A failure is noticed only when a connection breaks.
     listen: () => () => undefined,
     onReport: () => () => undefined,
+    isOnlyProxy: true,
     isIsolated: false,
     paused: false,
     isSecondary: false,

@@ -147,6 +147,35 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
                        OR (SELECT p.pronamespace FROM pg_proc p WHERE p.oid = e.evtfoid) = 'allwrite'::regnamespace))
 $$;
 
+-- A foreign server commits inside the local COMMIT, which follows the journal entry. If it failed then, the local
+-- changes would stay. A transaction that has written a foreign table must therefore have no record, and is not counted
+-- (outcome.sql).
+CREATE OR REPLACE FUNCTION allwrite.check_foreign_writes() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+  -- TRUNCATE takes the same lock as DDL.
+  has_ddl boolean := EXISTS (SELECT FROM allwrite.ddl d WHERE d.xid = allwrite.raw_pg_current_xact_id_if_assigned());
+  written text;
+  needs_record boolean;
+BEGIN
+  SELECT min(c.oid::regclass::text) FILTER (WHERE c.relkind = 'f'
+           AND (l.mode = 'RowExclusiveLock' OR l.mode = 'AccessExclusiveLock' AND NOT has_ddl)),
+         bool_or(c.relpersistence = 'p' AND (c.oid >= 16384 OR c.relisshared)
+           AND (c.relkind IN ('r', 'm') OR c.relkind = 'p' AND l.mode !~ '^Row'))
+    INTO written, needs_record
+    FROM pg_lock_status() l, LATERAL (SELECT * FROM pg_class WHERE oid = l.relation OFFSET 0) c
+   WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.locktype = 'relation'
+     AND l.mode NOT IN ('AccessShareLock', 'SIReadLock');
+  IF written IS NULL THEN RETURN; END IF;
+  IF needs_record THEN
+    RAISE EXCEPTION 'cannot commit a transaction that writes a foreign table, and also writes or locks replicated data'
+      USING ERRCODE = '0A000',
+      DETAIL = format('If the server of %s failed to commit, the cluster could not roll back the rest.', written),
+      HINT = 'Write the foreign table in a separate transaction.';
+  END IF;
+  PERFORM set_config('allwrite.foreign_write', 'on', true);
+END $$;
+
 -- Returns the name of something that the transaction wrote and that no row change, lock key or journaled statement
 -- replicates, or NULL if there is none.
 --
@@ -164,6 +193,7 @@ DECLARE
   own_xid xid8 := allwrite.raw_pg_current_xact_id_if_assigned();
   ddl boolean; statements boolean; found_name text; written oid[]; modified oid[]; closed oid[]; analyzed oid[]; event_triggers oid[];
 BEGIN
+  IF EXISTS (SELECT FROM pg_foreign_table) THEN PERFORM allwrite.check_foreign_writes(); END IF;
   IF own_xid IS NULL THEN RETURN NULL; END IF;
   SELECT count(*) > 0, coalesce(bool_or(kind = 'statement'), false) INTO ddl, statements FROM allwrite.ddl d WHERE d.xid = own_xid;
   SELECT array_agg(l.relation) FILTER (WHERE l.locktype = 'relation' AND l.mode <> 'ShareUpdateExclusiveLock'),

@@ -24,6 +24,7 @@ DROP FUNCTION IF EXISTS allwrite.reject_if_written();
 
 -- The agent calls this before the capture, once in each write transaction. It has no SET clause because it runs often.
 -- A read-only transaction cannot be counted, so the agent commits it only if it has nothing to replicate.
+-- The same applies to one that has written a foreign table (capture/capture.sql).
 -- id: the row's key. If a space and a second key follow, the row gets that key.
 CREATE OR REPLACE FUNCTION allwrite.count_transaction(id text) RETURNS text
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER AS $$
@@ -31,7 +32,8 @@ DECLARE
   counted pg_catalog.text;
 BEGIN
   IF allwrite.raw_pg_current_xact_id_if_assigned() IS NULL THEN RETURN NULL; END IF;
-  IF pg_catalog.current_setting('transaction_read_only') OPERATOR(pg_catalog.=) 'on' THEN
+  IF pg_catalog.current_setting('transaction_read_only') OPERATOR(pg_catalog.=) 'on'
+     OR pg_catalog.current_setting('allwrite.foreign_write', true) OPERATOR(pg_catalog.=) 'on' THEN
     RETURN NULL;
   ELSIF pg_catalog.strpos($1, ' ') OPERATOR(pg_catalog.>) 0 OR pg_catalog.current_setting('transaction_isolation') OPERATOR(pg_catalog.=) 'serializable' THEN
     -- A scan would take predicate locks that cover other connections' rows. A missing row is inserted as closed.

@@ -1,0 +1,118 @@
+/**
+ * Finds out whether opaque code may act outside the database, or take a lock on which its client relies (ADR 80). A replay must
+ * repeat neither.
+ *
+ * The search follows names through function bodies, views, rules, policies, triggers and defaults. It errs on the safe side: a name stands
+ * for every object that has it, every word of a body counts as a name, and dynamic SQL may reach everything that acts outside.
+ *
+ * @module
+ */
+import { some } from '../../parser/parser.ts'
+import { isTree, list, names, text, tree, type Tree } from '../../parser/tree.ts'
+import type { CatalogFacts, Reach } from '../contract.ts'
+import type { NamedRelation } from '../named-relations.ts'
+import type { UserFunction, UserFunctions } from './functions.ts'
+import { anyCode, lockingCode, summarizeSource, withKnownNames, type CodeSummary } from './summary.ts'
+
+/** A statement with more names counts as reaching any code, because each name costs a call to the main thread. */
+const namesMax = 256
+/** ACCESS SHARE excludes only DDL, which waits for readers on all nodes. pg_dump takes such locks. */
+const accessShareMode = 1
+
+function summarizeStatement(statement: Tree, facts: CatalogFacts): CodeSummary {
+  const found: string[] = []
+  let [actsOutside, takesLocks] = [false, false]
+  some(statement, (node) => {
+    const { CopyStmt: copy, LockStmt: lock, DoStmt: block } = node
+    // `t.f` may call the function f.
+    const fields = [...names(node['fields']).slice(1), ...names(node['indirection'])]
+    found.push(text(node['relname']) ?? '', ...names(node['funcname']).slice(-1))
+    found.push(...fields.filter((name) => facts.isUserFunctionName(name)))
+    if (isTree(node['ExecuteStmt'])) found.push('execute')
+    takesLocks ||= list(node['lockingClause']).length > 0 || (isTree(lock) && lock['mode'] !== accessShareMode)
+    if (isTree(copy))
+      actsOutside ||= copy['is_program'] === true || (copy['filename'] !== undefined && copy['is_from'] !== true)
+    for (const option of isTree(block) ? list(block['args']) : []) {
+      const { defname, arg } = tree(tree(option)['DefElem'])
+      const value = text(tree(tree(arg)['String'])['sval']) ?? ''
+      const code = summarizeSource(value)
+      found.push(...code.names)
+      actsOutside ||= defname === 'language' ? value !== 'plpgsql' : code.actsOutside
+      takesLocks ||= code.takesLocks
+    }
+    return false
+  })
+  return withKnownNames(found, actsOutside, takesLocks)
+}
+
+/**
+ * Returns the fields of a statement's classification that are set.
+ * @param runsCode false if the statement provably runs only built-in code
+ * @param hasTemporaryObjects true if its session may have objects that the cached catalog lacks
+ */
+export function reachOf(statement: Tree, facts: CatalogFacts, runsCode: boolean, hasTemporaryObjects: boolean): Reach {
+  const own = summarizeStatement(statement, facts)
+  const used = !runsCode ? [] : own.names.size > namesMax ? [anyCode] : [...own.names]
+  const actsOutside =
+    own.actsOutside ||
+    (runsCode && hasTemporaryObjects && facts.mayActOutside(anyCode)) ||
+    used.some((name) => facts.mayActOutside(name))
+  // Dynamic SQL usually has its locking clause in a literal, which the summary has seen.
+  const mayHideLocks = isTree(statement['ExecuteStmt']) || own.names.size > namesMax
+  const takesLocks =
+    own.takesLocks || used.some((name) => (name !== anyCode || mayHideLocks) && facts.mayTakeLocks(name))
+  return { ...(actsOutside && { actsOutside }), ...(takesLocks && { takesLocks }) }
+}
+
+/** The same for a query that is too long to be parsed. */
+export const reachOfUnparsed = (sql: string, facts: CatalogFacts): Reach => ({
+  ...(facts.mayActOutside(anyCode) && { actsOutside: true }),
+  ...((facts.mayTakeLocks(anyCode) || lockingCode.test(sql)) && { takesLocks: true }),
+})
+
+export interface ReachCatalog {
+  readonly functions: UserFunctions
+  readonly relations: {
+    named(name: string): readonly NamedRelation[]
+    withOid(oid: number): NamedRelation | undefined
+  }
+  /** True if the database has a foreign server. */
+  readonly hasForeignServers: boolean
+}
+
+/** Implements the two lookups for one version of the catalog. */
+export function createReachFinder({
+  functions,
+  relations,
+  hasForeignServers,
+}: ReachCatalog): Pick<CatalogFacts, 'mayActOutside' | 'mayTakeLocks'> {
+  const found: Partial<Record<keyof Reach, boolean>> = {}
+  const anyHas = (effect: keyof Reach): boolean =>
+    (found[effect] ??=
+      (effect === 'actsOutside' && hasForeignServers) ||
+      [...functions.byOid.values()].some((one) => one.summary()[effect]))
+  const objectsOf = (name: string) => [...(functions.byName.get(name) ?? []), ...relations.named(name)]
+  const usedBy = (object: UserFunction | NamedRelation): readonly (UserFunction | NamedRelation)[] =>
+    'summary' in object
+      ? [...object.summary().names].flatMap(objectsOf)
+      : [
+          ...[...object.functions, ...object.rules.functions].flatMap((oid) => functions.byOid.get(oid) ?? []),
+          ...[...object.also, ...object.rules.relations].flatMap((oid) => relations.withOid(oid) ?? []),
+        ]
+  const has = (object: UserFunction | NamedRelation, effect: keyof Reach): boolean => {
+    if (!('summary' in object)) return effect === 'actsOutside' ? object.isForeign : object.rules.takesLocks
+    const summary = object.summary()
+    return summary[effect] || (effect === 'actsOutside' && summary.names.has(anyCode) && anyHas(effect))
+  }
+  const reaches = (effect: keyof Reach) => (name: string) => {
+    if (name === anyCode) return anyHas(effect)
+    const reached = new Set(objectsOf(name))
+    // The iteration also visits the objects that it adds, each of them once.
+    for (const object of reached) {
+      if (has(object, effect)) return true
+      for (const used of usedBy(object)) reached.add(used)
+    }
+    return false
+  }
+  return { mayActOutside: reaches('actsOutside'), mayTakeLocks: reaches('takesLocks') }
+}

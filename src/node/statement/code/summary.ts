@@ -1,0 +1,38 @@
+/**
+ * Summarizes what code does by itself, for the search in reach.ts.
+ *
+ * @module
+ */
+import type { Reach } from '../contract.ts'
+
+/** In place of a name, stands for code that is known only at run time. */
+export const anyCode = ''
+
+/** What code does by itself, and the names of the objects that it may use. */
+export interface CodeSummary extends Readonly<Record<keyof Reach, boolean>> {
+  readonly names: ReadonlySet<string>
+}
+
+/** Functions that act outside the database. The cached catalog lacks those of an extension that the transaction has created. */
+const externalName = /^(?:dblink(?:_exec|_send_query|_open)?|lo_export|pg_file_(?:write|rename|unlink))$/
+/** The words with which code runs SQL that it has computed. */
+const dynamicName = /^(?:execute|query_to_xml.*|ts_stat|ts_rewrite|crosstab\d?|connectby|xpath_table)$/
+const serverCopy = /\bcopy\b[^;]*\b(?:to|program)\b/i
+export const lockingCode =
+  /\bfor\s+(?:no\s+key\s+update|update|key\s+share|share)\b|\block\s+(?:table\b|\S+\s*(?:[;,']|in\b|nowait\b))/i
+
+/** Summarizes the source of a function or DO block in any language. Literals count too, because they may be run. */
+export function summarizeSource(source: string): CodeSummary {
+  // A dollar sign may be part of a name, or end the tag of a quote.
+  const words = [/[\w\u0080-\uffff]+/g, /[\w$\u0080-\uffff]+/g].flatMap((word) => source.match(word) ?? [])
+  const quoted = [...source.matchAll(/"(?=((?:[^"]|""){1,63})")/g)].map(([, name = '']) => name.replaceAll('""', '"'))
+  const folded = words.map((word) => word.replaceAll(/[A-Z]+/g, (upper) => upper.toLowerCase()))
+  return withKnownNames([...folded, ...quoted], serverCopy.test(source), lockingCode.test(source))
+}
+
+/** Adds the effects of the names that need no look-up. */
+export function withKnownNames(found: readonly string[], actsOutside: boolean, takesLocks: boolean): CodeSummary {
+  const all = new Set(found.filter((name) => name !== anyCode))
+  if (found.some((name) => dynamicName.test(name))) all.add(anyCode)
+  return { names: all, actsOutside: actsOutside || found.some((name) => externalName.test(name)), takesLocks }
+}
