@@ -145,8 +145,9 @@ test('an undo and a backtrack fail if a generated column would not get its earli
     create table stay (id int primary key, at timestamptz, note text, day date generated always as (local_day(at)) stored);
     create table loose_stay (like stay including generated);
     create table watched_stay (like stay including all);
+    create table long_stay (id int primary key, at timestamptz, nights int default 1, day date generated always as (local_day(at) + nights) stored);
     create trigger unchanged before update on watched_stay for each row execute function suppress_redundant_updates_trigger()`)
-  for (const table of ['stay', 'loose_stay', 'watched_stay'])
+  for (const table of ['stay', 'loose_stay', 'watched_stay', 'long_stay'])
     await client.query(inZone('Asia/Tokyo', `insert into ${table} values (1, '2020-03-04 20:00Z')`))
   const before = await checksums(client)
   const mistakes = [
@@ -155,6 +156,8 @@ test('an undo and a backtrack fail if a generated column would not get its earli
     inZone('Asia/Tokyo', `update stay set at = at + interval '5 hours'`), // the day stays
     inZone('UTC', 'update stay set at = at'), // only the day changes
     inZone('Asia/Tokyo', `update loose_stay set at = at + interval '5 hours'`),
+    inZone('Asia/Tokyo', `update long_stay set at = at + interval '5 hours'`), // only one of two inputs changes
+    inZone('Asia/Tokyo', 'update long_stay set nights = 2'),
     inZone('Asia/Tokyo', `update watched_stay set note = 'x'`), // with such a trigger, every UPDATE computes the day
   ]
   for (const mistake of mistakes) {

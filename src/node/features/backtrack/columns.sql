@@ -83,7 +83,7 @@ BEGIN
     RETURN true;
   END IF;
   RAISE EXCEPTION 'generated column "%" of table % would get another value than it had, '
-                  'because its function now returns another result', name, target
+                  'because its function returns another result or another input has changed', name, target
     USING ERRCODE = '23000',
       DETAIL = format('The value was "%s", and would be "%s".',
                       left(concat(recorded), 200), left(concat(computed), 200)),

@@ -42,6 +42,17 @@ test('a time resolves to a position before every later commit, although commits 
   }
 })
 
+test('a later commit is undone, however many earlier ones it has overtaken', async () => {
+  const ms = 10 * 3_600_000
+  for (const [count, ageMs] of [
+    [20_000, 59_000],
+    [3_000, ms / 2],
+  ] as const) {
+    const overtaken = Array.from({ length: count }, () => [ms - ageMs])
+    assert.equal(await resolverFor([[ms - 1], [ms + 1], ...overtaken, [ms + 2]])(ms), 1)
+  }
+})
+
 test('a wrong clock of more than an hour ago does not move the target', async () => {
   const hour = 3_600_000
   const entries = [[1], [100 * hour], [2], [3], [4], [5 * hour], [5 * hour + 10], [5 * hour + 20]]

@@ -29,9 +29,12 @@ export interface BacktrackRange {
 
 export const timeText = (ms: number): string => new Date(ms).toISOString()
 
-/** The limits for the entries that one entry can overtake: their number, and their age in ms. */
-const overtakenMax = 1_000
-const overtakenMsMax = 3_600_000
+/** The largest supported difference between the machines' clocks, ms. */
+const skewMsMax = 60_000
+/** An entry can be older than that if its append was delayed, as by a partition. Each session has at most one such entry. */
+const delayedMax = 4_096
+/** An entry that is later than its successors by more than this had a wrong clock, ms. */
+const aheadMsMax = 3_600_000
 /** The number of positions in one step of a backward search. */
 const pageLength = 256
 
@@ -97,19 +100,31 @@ export const resolveBacktrackTarget = async (
     if (next === undefined || next.ms > target.ms) to = middle
     else from = next.position + 1
   }
-  return beforeOvertakers(reader, target.ms, range.earliest, from - 1)
+  const following = await nextEntryTime(reader, from, range.latest)
+  return beforeOvertakers(reader, [target.ms, (following?.ms ?? Date.now()) + aheadMsMax], range.earliest, from - 1)
 }
 
-/** Searches backward from `last` for entries that are later than `ms`, and returns the position before the first of them. */
-async function beforeOvertakers(reader: TimeReader, ms: number, earliest: Position, last: number): Promise<Position> {
-  let [found, overtaken] = [last, 0]
-  for (let to = last; to > earliest; to -= pageLength) {
+/**
+ * Searches backward from `last` for entries that are later than `ms`, and returns the position before the first of them. The
+ * search ends when it has passed more old entries than delays can explain.
+ */
+async function beforeOvertakers(
+  reader: TimeReader,
+  [ms, plausibleMsMax]: readonly [number, number],
+  earliest: Position,
+  last: number,
+): Promise<Position> {
+  let found = last
+  /** The position at which the current run of old entries ends. */
+  let oldUntil: number | undefined
+  for (let to = last; to > earliest && (oldUntil ?? to) - to <= delayedMax; to -= pageLength) {
     const page: EntryTime[] = []
     const from = toPosition(Math.max(earliest, to - pageLength) + 1)
     for await (const entry of readEntryTimes(reader, from, toPosition(to))) page.push(entry)
     for (const entry of page.toReversed()) {
-      if (entry.ms > ms) [found, overtaken] = [entry.position - 1, 0]
-      else if (++overtaken > overtakenMax || entry.ms < ms - overtakenMsMax) return toPosition(found)
+      if (entry.ms > plausibleMsMax) continue
+      if (entry.ms > ms) found = entry.position - 1
+      oldUntil = entry.ms < ms - skewMsMax ? (oldUntil ?? entry.position) : undefined
     }
   }
   return toPosition(found)

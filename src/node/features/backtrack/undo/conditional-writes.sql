@@ -160,12 +160,10 @@ BEGIN
                   || string_agg(format('(%s->>%L::text)::%s', written, c.name, c.type), ', ') || ')', 'DEFAULT VALUES'))
       INTO command FROM allwrite.row_columns(target) c WHERE c.assignable AND (step = 'reinsert' OR c.name = ANY (names));
   END IF;
-  -- If a change assigns only some inputs of a generated column, later transactions may have changed the others, so
-  -- no value is recorded for the result.
-  SELECT string_agg(format(', CASE WHEN %s AND (NOT p.wanted ?| %2$L::text[] OR (p.key || p.wanted) ?& %2$L::text[])
-                              THEN allwrite.require_value(%L::oid, %L, o.%4$I, %s) END',
+  -- If a later transaction has changed another input, no value is recorded for the result, and this reports a conflict.
+  SELECT string_agg(format(', CASE WHEN %s THEN allwrite.require_value(%L::oid, %L, o.%3$I, %s) END',
            CASE step WHEN 'update' THEN 'true' ELSE format('%s ? %L::text', written, c.name) END,
-           c.inputs, target::oid, c.name,
+           target::oid, c.name,
            CASE step WHEN 'update' THEN format('old.%I', c.name)
                      ELSE format('(%s->>%L::text)::%s', written, c.name, c.type) END), '') INTO checks
     FROM allwrite.computed_columns(target) c WHERE step NOT IN ('delete', 'remove');
