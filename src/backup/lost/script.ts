@@ -173,7 +173,7 @@ function scriptTransaction(
         inTransaction = true
       }
       if (change.kind === 'large object')
-        return emit([`-- A large object was changed (${change.action}). Its data is not exported.`])
+        return step([`\\warn 'WARNING:  ${label} is skipped: it changes a large object'`, '\\set lost_ok off'])
       if (change.kind !== 'truncate') flushTruncate()
       if (row !== undefined) return addRow(row)
       flushRows(true)
