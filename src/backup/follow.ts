@@ -38,6 +38,8 @@ const flushMs = 1_000
  * bucket.
  */
 const seenMs = 10_000
+/** The shortest interval between records of the archive's end in a bucket that keeps each of them as a version, ms. */
+const versionedEndMs = 60_000
 /** The time after which an unresponsive journal is reported, ms. It is longer than a restart of the journal takes. */
 const silentMs = 10_000
 /** If a slow destination delays reading for longer than this, the time of reading no longer approximates the commit time, ms. */
@@ -58,17 +60,19 @@ export const followJournal = async (requested: BackupOptions): Promise<void> => 
   const ending = new AbortController()
   const failure = deferred<never>()
   let recorded = await readEnd(destination)
+  let recordedMs = -Infinity
   let recording = Promise.resolve()
   // Runs concurrently with frame writes. Each step records the newest end, so steps that are already queued after it do
   // nothing.
-  const writer = openArchiveWriter(destination, next, () => {
-    recording = recording.then(async () => {
-      if (writer.end <= recorded) return
+  const recordEnd = (isLast: boolean): Promise<void> =>
+    (recording = recording.then(async () => {
+      const isEarly = destination.versions?.areKept() === true && performance.now() - recordedMs < versionedEndMs
+      if (writer.end <= recorded || (isEarly && !isLast)) return
       recorded = writer.end
+      recordedMs = performance.now()
       await writeEnd(destination, writer.end)
-    })
-    recording.catch(failure.reject)
-  })
+    }))
+  const writer = openArchiveWriter(destination, next, () => void recordEnd(false).catch(failure.reject))
   const report = createStatusReporter(options, writer, backlog)
   const timer = setInterval(() => {
     writer.flush().catch(failure.reject)
@@ -80,7 +84,7 @@ export const followJournal = async (requested: BackupOptions): Promise<void> => 
     const { signal } = linked
     await Promise.race([copyEntries({ ...options, signal }, writer, backlog), failure.promise])
     await writer.flush()
-    await recording
+    await recordEnd(true)
   } finally {
     ending.abort()
     clearInterval(timer)

@@ -14,7 +14,7 @@ import { AllwriteError } from '../core/errors.ts'
 import { listBackups, missingFiles, type StoredBackup } from './archive/catalog.ts'
 import { gapsAfter } from './archive/gaps.ts'
 import { listFrames } from './archive/journal-archive.ts'
-import { clearLeftovers, deleteBackupData, listUnfinished } from './archive/prune.ts'
+import { clearLeftovers, deleteBackupData, listUnfinished, purgeOldVersions } from './archive/prune.ts'
 import type { Destination } from './destination/destination.ts'
 import { identityOf, sharedUntil, type History } from './history/history.ts'
 import { readHistories } from './history/stored.ts'
@@ -47,6 +47,7 @@ export const runSchedule = async (options: BackupOptions, { everyMs, retainMs }:
   } else options.onState('backup', current)
   for (const { name } of await applyRetention(root, history, wallClock(), retainMs))
     onProgress(`deleted the expired backup ${name}`)
+  await purgeOldVersions(root, wallClock() - retainMs, onProgress)
   return current === undefined ? wallClock() : current.ms + everyMs
 }
 

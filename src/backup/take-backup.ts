@@ -36,7 +36,7 @@ import { abandonedText } from './history/choose.ts'
 import { identityOf, type History } from './history/history.ts'
 import { readHistories } from './history/stored.ts'
 import { openHistory } from './history/view.ts'
-import { clearLeftovers, pruneArchive, removePrefix } from './archive/prune.ts'
+import { clearLeftovers, pruneArchive, purgeOldVersions, removePrefix } from './archive/prune.ts'
 
 /** Each round reads the needed frames back and writes the missing ones. A healthy archive needs two. */
 const archiveRoundsMax = 5
@@ -79,7 +79,10 @@ export const takeBackup = async (requested: BackupOptions): Promise<string> => {
   const surviving = (await readHistories(root)).at(-1)!
   // The surviving history may depend on the backups from before the fork, so an abandoned one deletes nothing.
   if (identityOf(surviving) !== identityOf(history)) options.onProgress(`warning: ${abandonedText(history, surviving)}`)
-  else if (count !== undefined) await pruneArchive(destination, count)
+  else if (count !== undefined) {
+    const [oldest] = await pruneArchive(destination, count)
+    if (oldest !== undefined) await purgeOldVersions(root, oldest.ms, options.onProgress)
+  }
   return name
 }
 

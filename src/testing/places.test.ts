@@ -1,4 +1,5 @@
 /** Checks that all backup destinations meet the same contract (src/backup/destination/destination.ts). */
+import { CreateBucketCommand, ListObjectVersionsCommand, PutObjectLegalHoldCommand, S3Client } from '@aws-sdk/client-s3'
 import { deepEqual, equal, match, ok, rejects } from 'node:assert/strict'
 import { mkdirSync, mkdtempSync, readFileSync, readdirSync, rmSync, utimesSync, writeFileSync } from 'node:fs'
 import { createServer, type RequestListener } from 'node:http'
@@ -124,6 +125,47 @@ test('an upload has the checksum that buckets with Object Lock require', async (
   )
   // The MD5 of "abc", from RFC 1321.
   equal(checksum, Buffer.from('900150983cd24fb0d6963f7d28e17f72', 'hex').toString('base64'))
+})
+
+test('requests survive an outage, even if they are many and exhaust the retries of the SDK', async () => {
+  let failuresLeft = 0
+  await withMock(
+    (request, response) => request.resume().once('end', () => response.writeHead(failuresLeft-- > 0 ? 503 : 200).end()),
+    async (place) => {
+      await place.write('first', Buffer.from('x'))
+      failuresLeft = 130
+      await place.remove(Array.from({ length: 32 }, (_, at) => `journal/${at}`))
+      ok(failuresLeft < -30)
+    },
+  )
+})
+
+test('a versioned bucket frees the space of deleted objects, unless they are locked', { skip: needsS3 }, async () => {
+  const client = new S3Client({ forcePathStyle: true })
+  const Bucket = 'locked'
+  await client.send(new CreateBucketCommand({ Bucket, ObjectLockEnabledForBucket: true }))
+  const versions = async (): Promise<unknown[]> => {
+    const { Versions = [], DeleteMarkers = [] } = await client.send(new ListObjectVersionsCommand({ Bucket }))
+    return [Versions.map(({ Key }) => Key), DeleteMarkers.map(({ Key }) => Key)]
+  }
+  const place = await openDestination({ where: `s3://${Bucket}`, keyFile: undefined })
+  await place.write('earlier', Buffer.from('x'))
+  await place.remove(['earlier'])
+  for (const name of ['archive.json', 'end.json', 'end.json', 'data/1', 'data/2'])
+    await place.write(name, Buffer.from(name))
+  await place.remove(['data/1'])
+  const before = await versions()
+  equal(await place.versions?.purge(Date.now() - 60_000), true)
+  deepEqual(await versions(), before, 'recent deletions stay reversible')
+  await place.write('held', Buffer.from('x'))
+  await client.send(new PutObjectLegalHoldCommand({ Bucket, Key: 'held', LegalHold: { Status: 'ON' } }))
+  await place.remove(['held'])
+  equal(await place.versions?.purge(Infinity), false)
+  deepEqual(await versions(), [
+    ['archive.json', 'data/2', 'earlier', 'end.json', 'held'],
+    ['earlier', 'held'],
+  ])
+  client.destroy()
 })
 
 const refused = (where: string, keyFile: string | undefined, message: RegExp): Promise<void> =>

@@ -67,6 +67,13 @@ test(
       await query(eu.cluster.url, 'create table note (text text primary key)')
       await note(eu, '1 before')
 
+      // Only the primary region writes to the follower's destination, so it would not learn of a failover.
+      const isInDoubt = async (place: string): Promise<boolean> =>
+        /region "eu" does not write/.test((await run(allwriteBin, ['backup', 'list', '--quick', place])).stderr)
+      await until('both regions are recorded', async () => (await isInDoubt(followed)) && !(await isInDoubt(scheduled)))
+      const refused = await run(allwriteBin, ['restore', '--from', followed, '--to', join(root, 'refused')])
+      assert.match(refused.stderr, /cannot tell whether .* has the surviving history[^]*--history \w+/)
+
       regions.cutOff('us')
       await note(us, '2 lost')
       await eu.cluster.command(['region', 'failover', 'eu', '--allow-data-loss'], 120_000)

@@ -22,8 +22,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import type { Position } from '../../core/ids.ts'
 import { decodeHeader, headerLength, headerStartBytes } from '../../journal/file/header.ts'
 import type { Codec } from './compression.ts'
-import { archiveFile } from '../destination/open.ts'
-import type { Destination } from '../destination/destination.ts'
+import { archiveFile, type Destination } from '../destination/destination.ts'
 
 /** An object that belongs to a base backup. */
 export interface BackupFile {

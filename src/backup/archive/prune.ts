@@ -12,10 +12,29 @@ import { readHistories } from '../history/stored.ts'
 /** The time without writes after which a backup counts as abandoned, ms. A running backup writes more often. */
 const silentMsMax = 3_600_000
 
-/** Keeps the newest `count` base backups and everything needed to restore from them, and deletes the rest. */
-export const pruneArchive = async (destination: Destination, count: number): Promise<void> => {
+/**
+ * Keeps the newest `count` base backups and everything needed to restore from them, and deletes the rest. Scheduled backups
+ * are left to their retention period, and do not count.
+ * @returns the kept backups
+ */
+export const pruneArchive = async (destination: Destination, count: number): Promise<readonly StoredBackup[]> => {
   const copies = await listBackups(destination)
-  await deleteBackups(destination, copies.slice(0, -count), copies.slice(-count))
+  const old = copies.filter(({ isScheduled }) => !isScheduled).slice(0, -count)
+  const kept = copies.filter((copy) => !old.includes(copy))
+  await deleteBackups(destination, old, kept)
+  return kept
+}
+
+/** Frees the space of the objects that were deleted before this Unix time, if the destination keeps versions. */
+export const purgeOldVersions = async (
+  { name, versions }: Destination,
+  beforeMs: number,
+  onProgress: (text: string) => void,
+): Promise<void> => {
+  if ((await versions?.purge(beforeMs)) !== false) return
+  onProgress(
+    `warning: "${name}" keeps old object versions, because they are locked or the credentials lack s3:ListBucketVersions or s3:DeleteObjectVersion`,
+  )
 }
 
 /** Deletes one base backup, and the journal entries that only it needed. */

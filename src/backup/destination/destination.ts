@@ -13,6 +13,11 @@
 import { AllwriteError } from '../../core/errors.ts'
 import { whenAborted } from '../../journal/cancel.ts'
 
+/**
+ * The object that identifies the archive's cluster. It is the first object to be written and the last to be deleted.
+ */
+export const archiveFile = 'archive.json'
+
 /** An object was read, but it fails authentication: it is damaged, or was encrypted with another key. */
 export class UndecryptableError extends AllwriteError {}
 
@@ -33,6 +38,13 @@ export interface Destination {
   write(name: string, bytes: Buffer): Promise<void>
   /** Deletes objects, and ignores those that do not exist. */
   remove(names: readonly string[]): Promise<void>
+  /** Set for a bucket, which may keep deleted and replaced objects as hidden versions. */
+  readonly versions?: {
+    /** Returns true if an earlier response has shown that the bucket does so. */
+    areKept(): boolean
+    /** Deletes the versions that were hidden before this Unix time. Returns false if the bucket refuses some. */
+    purge(beforeMs: number): Promise<boolean>
+  }
 }
 
 /** Returns a destination whose reads reject as soon as the signal aborts. The underlying requests are abandoned. */

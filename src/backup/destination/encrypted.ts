@@ -41,8 +41,7 @@ export const encryptedDestination = async (destination: Destination, key: string
     throw new AllwriteError('configuration', 'the encryption key is invalid')
   }
   return {
-    name: destination.name,
-    isEmpty: () => destination.isEmpty(),
+    ...destination,
     async list(directory) {
       const objects = await destination.list(directory)
       return objects.flatMap(({ name, ms }) =>

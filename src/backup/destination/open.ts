@@ -6,12 +6,7 @@
 import { resolve } from 'node:path'
 import { AllwriteError } from '../../core/errors.ts'
 import { directoryDestination } from './directory.ts'
-import type { Destination } from './destination.ts'
-
-/**
- * The object that identifies the archive's cluster. It is the first object to be written and the last to be deleted.
- */
-export const archiveFile = 'archive.json'
+import { archiveFile, type Destination } from './destination.ts'
 
 export interface DestinationOptions {
   /** `s3://bucket/prefix`, or a directory. */

@@ -9,16 +9,19 @@
  */
 import type { S3Client } from '@aws-sdk/client-s3'
 import { createHash } from 'node:crypto'
+import { setTimeout as delay } from 'node:timers/promises'
+import { isDeepStrictEqual } from 'node:util'
 import { AllwriteError } from '../../core/errors.ts'
-import type { Destination, StoredObject } from './destination.ts'
+import { archiveFile, type Destination, type StoredObject } from './destination.ts'
+import { purgeVersions, type ObjectVersion } from './s3-versions.ts'
 
-/** The number of attempts per request. The backoff grows to 20 s, for about half a minute in total. */
-const attemptsMax = 10
-/**
- * The number of attempts until the service has responded once. Before that, a configuration error is more likely than
- * an outage.
- */
-const firstAttemptsMax = 3
+/** The SDK's attempts per request. They take less than a second, and also correct the region and the clock offset. */
+const attemptsMax = 3
+/** How long a failed request is repeated, ms. */
+const retryMsMax = 30_000
+/** The bounds of the pause before a repetition, which doubles, ms. */
+const pauseMsMin = 100
+const pauseMsMax = 4_000
 /** The connect timeout and the socket idle timeout, ms. */
 const connectMsMax = 5_000
 const silentMsMax = 30_000
@@ -35,83 +38,168 @@ export const s3Destination = async (where: string): Promise<Destination> => {
       hint: 'Expected s3://bucket/prefix.',
     })
   }
-  const prefix = path.map((part) => `${part}/`).join('')
   const sdk = await loadSdk()
-  let client = await connect(sdk, firstAttemptsMax)
-  const retryingClient = await connect(sdk, attemptsMax)
-
-  const withContext = async <T>(what: string, work: Promise<T>): Promise<T> => {
-    try {
-      const value = await work
-      client = retryingClient
-      return value
-    } catch (thrown) {
+  const objects = new BucketObjects(sdk, await connect(sdk), bucket, path.map((part) => `${part}/`).join(''))
+  const withContext = <T>(what: string, work: Promise<T>): Promise<T> =>
+    work.catch((thrown: unknown) => {
       throw refusal(`could not ${what} "${where}"`, bucket, thrown)
-    }
+    })
+  return {
+    name: where,
+    isEmpty: () => withContext('read', objects.isEmpty()),
+    list: (below) => withContext('read', objects.list(below)),
+    read: (name) => withContext('read', objects.read(name)),
+    write: (name, bytes) => withContext('write to', objects.write(name, bytes)),
+    remove: (names) => withContext('delete from', objects.remove(names)),
+    versions: {
+      areKept: () => objects.isVersioned,
+      purge: (beforeMs) => withContext('delete old versions from', objects.purge(beforeMs)),
+    },
+  }
+}
+
+/** The objects under one prefix. */
+class BucketObjects {
+  /** True once a response has named a version. */
+  isVersioned = false
+  /** Until the service has responded, a configuration error is more likely than an outage. */
+  #hasResponded = false
+  readonly #sdk: Sdk
+  readonly #client: S3Client
+  readonly #bucket: string
+  readonly #prefix: string
+
+  constructor(sdk: Sdk, client: S3Client, bucket: string, prefix: string) {
+    this.#sdk = sdk
+    this.#client = client
+    this.#bucket = bucket
+    this.#prefix = prefix
   }
 
-  const list = async (below: string): Promise<readonly StoredObject[]> => {
-    const found: StoredObject[] = []
-    let isTruncated = false
-    const pages = sdk.paginateListObjectsV2({ client }, { Bucket: bucket, Prefix: prefix + below })
-    const tokens = new Set<string>()
-    for await (const { Contents = [], IsTruncated, NextContinuationToken: token } of pages) {
-      for (const { Key, LastModified } of Contents) {
-        if (Key !== undefined) found.push({ name: Key.slice(prefix.length), ms: LastModified?.getTime() ?? 0 })
-      }
-      isTruncated = IsTruncated ?? Boolean(token)
-      if (!isTruncated || tokens.has(token ?? '')) break
-      tokens.add(token ?? '')
-    }
-    // An incomplete listing would look like a shorter archive.
-    if (isTruncated) throw new Error('The service truncated a listing and returned no new continuation token.')
-    return found
-  }
-
-  const read = async (name: string): Promise<Buffer | undefined> => {
-    // The SDK does not retry if the connection breaks in the middle of a response.
-    for (let attempt = 1; ; attempt++) {
+  /** The SDK limits its retries by a quota that all requests share, and does not retry if a response breaks off. */
+  async #retry<T extends object>(request: () => Promise<T>): Promise<T> {
+    let untilMs: number | undefined
+    for (let pauseMs = pauseMsMin; ; pauseMs = Math.min(2 * pauseMs, pauseMsMax)) {
       try {
-        const { Body } = await client.send(new sdk.GetObjectCommand({ Bucket: bucket, Key: prefix + name }))
-        return Buffer.from((await Body?.transformToByteArray()) ?? [])
+        const response = await request()
+        this.#hasResponded = true
+        this.isVersioned ||= 'VersionId' in response && Boolean(response.VersionId) && response.VersionId !== 'null'
+        return response
       } catch (thrown) {
-        if (thrown instanceof sdk.NoSuchKey) return undefined
-        if (thrown instanceof sdk.S3ServiceException || attempt === firstAttemptsMax) throw thrown
+        this.#hasResponded ||= thrown instanceof this.#sdk.NoSuchKey
+        untilMs ??= performance.now() + retryMsMax
+        if (!this.#hasResponded || this.#isFinal(thrown) || performance.now() >= untilMs) throw thrown
       }
+      await delay(pauseMs * (0.5 + Math.random() / 2))
     }
   }
 
-  const remove = async (names: readonly string[]): Promise<void> => {
+  #isFinal(thrown: unknown): boolean {
+    if (!(thrown instanceof this.#sdk.S3ServiceException) || thrown.name === 'RequestTimeout') return false
+    const status = thrown.$metadata.httpStatusCode ?? 500
+    return status === 501 || (status < 500 && ![408, 409, 429].includes(status))
+  }
+
+  #locate(name: string): { readonly Bucket: string; readonly Key: string } {
+    return { Bucket: this.#bucket, Key: this.#prefix + name }
+  }
+
+  #listPage(below: string, page: { readonly MaxKeys?: number; readonly ContinuationToken?: string | undefined }) {
+    const input = { Bucket: this.#bucket, Prefix: this.#prefix + below, ...page }
+    return this.#retry(() => this.#client.send(new this.#sdk.ListObjectsV2Command(input)))
+  }
+
+  async isEmpty(): Promise<boolean> {
+    const { Contents = [] } = await this.#listPage('', { MaxKeys: 1 })
+    return Contents.length === 0
+  }
+
+  async list(below: string): Promise<readonly StoredObject[]> {
+    const found: StoredObject[] = []
+    const tokens = new Set<string>()
+    for (let ContinuationToken: string | undefined; ;) {
+      const page = await this.#listPage(below, { ContinuationToken })
+      for (const { Key, LastModified } of page.Contents ?? []) {
+        if (Key !== undefined) found.push({ name: Key.slice(this.#prefix.length), ms: LastModified?.getTime() ?? 0 })
+      }
+      ContinuationToken = page.NextContinuationToken
+      if (!(page.IsTruncated ?? Boolean(ContinuationToken))) return found
+      // An incomplete listing would look like a shorter archive.
+      if (!ContinuationToken || tokens.has(ContinuationToken)) throw new Error(truncatedText)
+      tokens.add(ContinuationToken)
+    }
+  }
+
+  async read(name: string): Promise<Buffer | undefined> {
+    try {
+      const { bytes } = await this.#retry(async () => {
+        const { Body, VersionId } = await this.#client.send(new this.#sdk.GetObjectCommand(this.#locate(name)))
+        return { VersionId, bytes: Buffer.from((await Body?.transformToByteArray()) ?? []) }
+      })
+      return bytes
+    } catch (thrown) {
+      if (thrown instanceof this.#sdk.NoSuchKey) return undefined
+      throw thrown
+    }
+  }
+
+  async write(name: string, bytes: Buffer): Promise<void> {
+    // Buckets with Object Lock require a checksum. Content-MD5 is the one that every S3-compatible service supports.
+    const input = { ...this.#locate(name), Body: bytes, ContentMD5: createHash('md5').update(bytes).digest('base64') }
+    await this.#retry(() => this.#client.send(new this.#sdk.PutObjectCommand(input)))
+  }
+
+  async remove(names: readonly string[]): Promise<void> {
     const left = [...names]
     // Delete objects individually, because not all services support the bulk request.
     const worker = async (): Promise<void> => {
       for (let name = left.pop(); name !== undefined; name = left.pop()) {
-        await client.send(new sdk.DeleteObjectCommand({ Bucket: bucket, Key: prefix + name }))
+        const input = this.#locate(name)
+        await this.#retry(() => this.#client.send(new this.#sdk.DeleteObjectCommand(input)))
       }
     }
     await Promise.all(Array.from({ length: deletesMax }, worker))
   }
 
-  return {
-    name: where,
-    isEmpty: () =>
-      withContext(
-        'read',
-        client
-          .send(new sdk.ListObjectsV2Command({ Bucket: bucket, Prefix: prefix, MaxKeys: 1 }))
-          .then(({ Contents }) => (Contents ?? []).length === 0),
-      ),
-    list: (below) => withContext('read', list(below)),
-    read: (name) => withContext('read', read(name)),
-    write: async (name, bytes) => {
-      // Buckets with Object Lock require a checksum. Content-MD5 is the one that every S3-compatible service supports.
-      const ContentMD5 = createHash('md5').update(bytes).digest('base64')
-      const input = { Bucket: bucket, Key: prefix + name, Body: bytes, ContentMD5 }
-      await withContext('write to', client.send(new sdk.PutObjectCommand(input)))
-    },
-    remove: (names) => withContext('delete from', remove(names)),
+  async purge(beforeMs: number): Promise<boolean> {
+    if (!this.isVersioned) return true
+    const orRefused = (thrown: unknown): false => {
+      if (this.#isFinal(thrown)) return false
+      throw thrown
+    }
+    const remove = ({ key: Key, id: VersionId }: ObjectVersion): Promise<boolean> =>
+      this.#retry(() =>
+        this.#client.send(new this.#sdk.DeleteObjectCommand({ Bucket: this.#bucket, Key, VersionId })),
+      ).then(() => true, orRefused)
+    // The prefix was empty when the archive began. Hidden versions from before that belong to something else.
+    const [first] = await this.list(archiveFile)
+    if (first === undefined) return true
+    return purgeVersions({ pages: () => this.#listVersions(), remove }, first.ms, beforeMs).catch(orRefused)
+  }
+
+  async *#listVersions(): AsyncGenerator<readonly ObjectVersion[]> {
+    for (let marker: { KeyMarker?: string | undefined; VersionIdMarker?: string | undefined } = {}; ;) {
+      const input = { Bucket: this.#bucket, Prefix: this.#prefix, ...marker }
+      const page = await this.#retry(() => this.#client.send(new this.#sdk.ListObjectVersionsCommand(input)))
+      const markers = new Set(page.DeleteMarkers)
+      yield [...markers, ...(page.Versions ?? [])]
+        .map((entry) => ({
+          key: entry.Key ?? '',
+          id: entry.VersionId ?? 'null',
+          ms: entry.LastModified?.getTime() ?? Infinity,
+          isLatest: entry.IsLatest !== false,
+          isDeleteMarker: markers.has(entry),
+        }))
+        .toSorted((one, other) => Buffer.compare(Buffer.from(one.key), Buffer.from(other.key)))
+      if (page.IsTruncated !== true) return
+      const next = { KeyMarker: page.NextKeyMarker, VersionIdMarker: page.NextVersionIdMarker }
+      if (!next.KeyMarker || isDeepStrictEqual(next, marker)) throw new Error(truncatedText)
+      marker = next
+    }
   }
 }
+
+const truncatedText = 'The service truncated a listing and returned no new continuation token.'
 
 type Sdk = typeof import('@aws-sdk/client-s3')
 
@@ -138,7 +226,7 @@ const loadSdk = async (): Promise<Sdk> => {
   }
 }
 
-const connect = async ({ S3Client }: Sdk, maxAttempts: number): Promise<S3Client> => {
+const connect = async ({ S3Client }: Sdk): Promise<S3Client> => {
   const { config } = new S3Client()
   const { AWS_REGION, AWS_DEFAULT_REGION } = process.env
   // Like the AWS tools, allow for self-hosted services, which rarely have a region or a host name for each bucket.
@@ -148,7 +236,7 @@ const connect = async ({ S3Client }: Sdk, maxAttempts: number): Promise<S3Client
     region,
     followRegionRedirects: true,
     forcePathStyle: endpoint !== undefined,
-    maxAttempts,
+    maxAttempts: attemptsMax,
     requestHandler: { connectionTimeout: connectMsMax, socketTimeout: silentMsMax },
     // Not every service supports the SDK's default checksums.
     requestChecksumCalculation: 'WHEN_REQUIRED',

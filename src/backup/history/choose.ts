@@ -7,15 +7,18 @@ import { AllwriteError } from '../../core/errors.ts'
 import { listBackups } from '../archive/catalog.ts'
 import { listFrames } from '../archive/journal-archive.ts'
 import type { Destination } from '../destination/destination.ts'
-import { generationStart, historyName, sharedUntil, type History } from './history.ts'
+import { generationOf, generationStart, historyName, sharedUntil, type History } from './history.ts'
+import { findSilentRegions } from './regions.ts'
 import { readHistories, type StoredHistory } from './stored.ts'
 import { viewHistory } from './view.ts'
 
 export interface ChosenHistory {
   readonly destination: Destination
   readonly history: History
-  /** Messages for the user. There are none unless the destination knows of a failover or a recovery. */
+  /** Messages for the user. There are none unless there was, or may have been, a failover or a recovery. */
   readonly notices: readonly string[]
+  /** Set if the destination cannot know whether a failover has abandoned the history. It gives the reason. */
+  readonly doubt?: string
 }
 
 /**
@@ -40,7 +43,24 @@ export const chooseHistory = async (root: Destination, name?: string, atMs = Inf
   const { region, after, recovery } = surviving.branches.at(-1)!
   const cause = recovery ? `the recovery to generation ${recovery.generation}` : `the failover to region "${region}"`
   const using = `using history ${historyName(surviving)}, which ${cause} started after position ${recovery?.position ?? after}`
-  return { destination, history: chosen, notices: all.length === 1 ? [] : [using, ...abandoned.flat()] }
+  const notices = all.length === 1 ? [] : [using, ...abandoned.flat()]
+  const silent = await findSilentRegions(root, generationOf(surviving))
+  if (silent.length === 0) return { destination, history: chosen, notices }
+  const doubt = `region "${silent.join('" or "')}" does not write to this destination; if the cluster has failed over to it, the archive may end with abandoned commits, and lacks all later ones`
+  return { destination, history: chosen, notices: [...notices, `warning: ${doubt}`], doubt }
+}
+
+/**
+ * Rejects a restore to the end of a history that may have been abandoned.
+ * @param override tells the user how to restore it anyway
+ * @throws AllwriteError configuration
+ */
+export const requireNoDoubt = ({ destination, doubt }: ChosenHistory, override: string): void => {
+  if (doubt === undefined) return
+  throw new AllwriteError('configuration', `cannot tell whether "${destination.name}" has the surviving history`, {
+    detail: `The ${doubt}.`,
+    hint: `After a failover, restore the backups of the new primary region. To restore these, ${override}.`,
+  })
 }
 
 const causeOf = (history: History, surviving: History): string =>

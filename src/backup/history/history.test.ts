@@ -1,5 +1,5 @@
 /** A destination that holds both sides of a regional failover, and the retention period. */
-import { deepEqual, equal, match, rejects } from 'node:assert/strict'
+import { deepEqual, equal, match, rejects, throws } from 'node:assert/strict'
 import { mkdtempSync, readdirSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -7,14 +7,15 @@ import { after, test } from 'node:test'
 import { incarnation, nodeId, position } from '../../core/ids.ts'
 import { dataPrefixOf, listBackups, writeBackupFile, writeManifest } from '../archive/catalog.ts'
 import { listFrames, readEntries } from '../archive/journal-archive.ts'
-import { clearLeftovers } from '../archive/prune.ts'
+import { clearLeftovers, pruneArchive } from '../archive/prune.ts'
 import { openArchiveWriter } from '../archive/writer.ts'
 import type { Destination } from '../destination/destination.ts'
 import { directoryDestination } from '../destination/directory.ts'
 import { chooseBackup, readArchive, type RestoreTarget } from '../restore-target.ts'
 import { applyRetention, findCurrentBackup } from '../schedule.ts'
-import { chooseHistory } from './choose.ts'
+import { chooseHistory, requireNoDoubt } from './choose.ts'
 import { unforkedHistory, type History } from './history.ts'
+import { recordRegion } from './regions.ts'
 import { openHistory } from './view.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'history-'))
@@ -102,6 +103,29 @@ test('a reader is told what is abandoned, and can restore it by name', async () 
   match((await chooseHistory(root, 'us')).notices.join(), /warning: a failover abandoned history us after position 6/)
   equal(await restore(root, { kind: 'end' }, 'us'), '10:uu')
   await rejects(chooseHistory(root, 'other'), /there is no history "other"/)
+})
+
+test('a destination is in doubt while a region that could take over does not write to it', async () => {
+  const root = newRoot()
+  await backUp(await openHistory(root, us, 4), 3)
+  const report = { region: 'us', primary: 'us', regions: ['us', 'eu'], generation: 1, epoch: 1, revision: 1 }
+  await recordRegion(root, report)
+  const chosen = await chooseHistory(root)
+  match(chosen.notices.join(), /warning: region "eu" does not write to this destination/)
+  throws(() => requireNoDoubt(chosen, ''), /cannot tell whether .* has the surviving history/)
+  await recordRegion(root, { ...report, region: 'eu' })
+  equal((await chooseHistory(root)).doubt, undefined)
+  await recordRegion(root, { ...report, regions: ['us', 'eu', 'asia'], revision: 2 })
+  match((await chooseHistory(root)).doubt ?? '', /^region "asia"/)
+})
+
+test('--keep leaves the scheduled backups to their retention period', async () => {
+  const root = await openHistory(newRoot(), us, 4)
+  await archive(root, 'u', 1, 12)
+  for (const at of [3, 6, 9, 12]) await backUp(root, at, { isScheduled: at === 3 || at === 9 })
+  await pruneArchive(root, 1)
+  deepEqual(await positionsOf(root), [3, 9, 12])
+  equal(await restore(root, { kind: 'position', position: position(5) }), '3:uu')
 })
 
 test('the surviving history stays whole if the old primary compacts frames across the fork', async () => {

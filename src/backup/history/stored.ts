@@ -4,6 +4,7 @@
  *     journal/, copies/, end.json, seen.json    the history that archive.json names
  *     histories/<identity>/…                    the same objects of each other history
  *     forks/<identity>.json                     the failovers and recoveries that led to a history
+ *     regions/<name>.json                       the regions that write here (regions.ts)
  *     data/                                     shared, because each base backup has a unique id
  *
  * A writer adds objects only to its own history. An old primary region that does not know of the failover yet therefore

@@ -31,6 +31,8 @@ const retryMsMin = 2_000
 const retryMsMax: Readonly<Record<TaskKind, number>> = { archive: 30_000, schedule: 600_000, record: 600_000 }
 /** The longest interval between rounds of the schedule, ms. Each round also applies the retention period and checks for gaps. */
 const roundMsMax = 3_600_000
+/** The first interval between a standby machine's records, which then doubles, ms. */
+const recordMsMin = 5_000
 
 /** Archives the journal and runs the schedule until the signal aborts. */
 export async function runBackups(options: DutyOptions): Promise<void> {
@@ -63,8 +65,16 @@ export async function runBackups(options: DutyOptions): Promise<void> {
   state.working.clear()
 }
 
-/** Records the latest failover in the destination, which the primary region may not be using. */
-export const recordFailover = (options: DutyOptions): Promise<void> => runUntilDone(options, 'record', () => undefined)
+/**
+ * Records this machine's region and the latest failover in the destination, which the primary region may not be using.
+ * It repeats that until the signal aborts, because the archive may not exist yet.
+ */
+export async function recordStandby(options: DutyOptions): Promise<void> {
+  for (let pauseMs = recordMsMin; !options.signal.aborted; pauseMs = Math.min(2 * pauseMs, roundMsMax)) {
+    await runUntilDone(options, 'record', () => undefined)
+    await pause(pauseMs, options.signal)
+  }
+}
 
 const pause = (ms: number, signal: AbortSignal): Promise<void> =>
   delay(Math.max(ms, 0), undefined, { signal }).catch(() => undefined)

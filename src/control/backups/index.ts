@@ -5,7 +5,7 @@
  * 1. One machine of the primary region archives the journal and runs the schedule (election.ts). If it does not respond for
  *    5 s, fails or stops, another machine with a schedule takes over.
  * 2. The work runs in child processes that end with the supervisor (task.ts). All durable state is in the destination.
- * 3. After a regional failover, every machine with a schedule records the fork in its destination.
+ * 3. Every machine with a schedule records its region in its destination, and after a regional failover also the fork.
  *
  * @module
  */
@@ -19,7 +19,7 @@ import type { ClusterStatus } from '../status.ts'
 import type { JournalWatch } from '../supervisor/journal-watch.ts'
 import type { NodeReport } from '../supervisor/node-report.ts'
 import type { Programs } from '../supervisor/programs.ts'
-import { recordFailover, runBackups, type TaskState } from './duty.ts'
+import { recordStandby, runBackups, type TaskState } from './duty.ts'
 import { electMachine, type BackupReport, type MachineBackups } from './election.ts'
 import { backupStatusOf } from './status.ts'
 import type { TaskOptions } from './task.ts'
@@ -108,7 +108,8 @@ export function createClusterBackups(host: BackupHost): ClusterBackups {
     duty = { role, history, ending: new AbortController() }
     const options = { ...task, state, log, signal: duty.ending.signal }
     if (role === 'active') running = running.then(() => runBackups(options))
-    else if (role === 'standby' && history !== '') running = running.then(() => recordFailover(options))
+    else if (role === 'standby' && (history !== '' || !isPrimary()))
+      running = running.then(() => recordStandby(options))
   }
 
   const timer = setInterval(() => {

@@ -6,21 +6,23 @@
 import { existsSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
 import { writeBackupRanges, writeBackupState, type BackupPoint } from '../../backup/backup-state.ts'
-import { findAncestor, generationStart, type History } from '../../backup/history/history.ts'
+import { findAncestor, generationOf, generationStart, type History } from '../../backup/history/history.ts'
 import {
   chooseHistory,
   followJournal,
   journalIdentity,
   latestRestorePoint,
   readArchive,
+  recordRegion,
   type BackupOptions,
 } from '../../backup/index.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { notRunningError } from '../cli/errors.ts'
 import { withCluster } from '../cli/running-cluster.ts'
-import { pathsOf } from '../data-dir/cluster-dir.ts'
+import { pathsOf, readClusterFile } from '../data-dir/cluster-dir.ts'
 import { readRegistry } from '../machines/registry.ts'
 import { historyFrom } from '../lineage/stored.ts'
+import { currentEpoch, regionNames, regionOf } from '../regions/epochs.ts'
 import { readRegionState } from '../regions/local-state.ts'
 import { storedVersionStatus } from '../upgrade/version-status.ts'
 
@@ -67,6 +69,43 @@ export async function withBackupOptions(
   )
 }
 
+/** Records in the destination that this machine's region writes to it. A cluster with one region records nothing. */
+export async function recordOwnRegion(dir: string, { destination, history }: BackupOptions): Promise<void> {
+  const registry = readRegistry(dir)
+  if (registry?.epochs === undefined) return
+  const { number: epoch, region: primary } = currentEpoch(registry)
+  await recordRegion(destination, {
+    region: regionOf(readClusterFile(dir)),
+    primary,
+    regions: regionNames(registry),
+    generation: generationOf(history),
+    epoch,
+    revision: registry.revision ?? 0,
+  })
+}
+
+/** Runs `followJournal`, and keeps the destination's list of regions current. */
+export async function followAndRecordRegion(dir: string, options: BackupOptions): Promise<void> {
+  let recorded: string | undefined
+  let recording: Promise<void> | undefined
+  const record = async (): Promise<void> => {
+    const registry = readRegistry(dir)
+    const regions = JSON.stringify(registry?.epochs && [currentEpoch(registry).number, regionNames(registry)])
+    if (regions !== recorded) await recordOwnRegion(dir, options)
+    recorded = regions
+  }
+  // The follower reports its progress every second, and only once the destination is an archive of this cluster.
+  const onState: BackupOptions['onState'] = (field, point) => {
+    options.onState(field, point)
+    recording ??= record()
+      .catch((thrown: unknown) =>
+        options.onProgress(`could not record the regions: ${AllwriteError.from(thrown).message}`),
+      )
+      .finally(() => (recording = undefined))
+  }
+  await followJournal({ ...options, onState }).finally(() => recording)
+}
+
 /** Archives the journal until the signal aborts. After a regional failover, it continues with the new history. */
 export async function followAcrossFailovers(request: BackupRequest): Promise<void> {
   const { dir, signal, onProgress } = request
@@ -79,7 +118,7 @@ export async function followAcrossFailovers(request: BackupRequest): Promise<voi
       if (field === 'archived') [followed, reported] = [started, undefined]
     }
     try {
-      return await withBackupOptions({ ...request, onState }, followJournal)
+      return await withBackupOptions({ ...request, onState }, (options) => followAndRecordRegion(dir, options))
     } catch (thrown) {
       const identity = tryReadIdentity(dir)
       if (followed === undefined || identity === followed || readRegionState(dir) === undefined) throw thrown

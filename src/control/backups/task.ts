@@ -14,7 +14,7 @@ import { AllwriteError } from '../../core/errors.ts'
  * - `archive` archives the journal until it is stopped.
  * - `schedule` runs one round of the schedule. It has its own process, so that compression and encryption do not delay the
  *   commit times that `archive` records.
- * - `record` only records a failover in the destination.
+ * - `record` only records this machine's region and the latest failover in the destination.
  */
 export type TaskKind = 'archive' | 'schedule' | 'record'
 

@@ -3,10 +3,10 @@
  *
  * @module
  */
-import { archiveFile, followJournal, openDestination, recordHistory, runSchedule } from '../../backup/index.ts'
+import { archiveFile, openDestination, recordHistory, runSchedule } from '../../backup/index.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { createInterruptSignal } from '../cli/interrupt.ts'
-import { withBackupOptions, type BackupRequest } from './run.ts'
+import { followAndRecordRegion, recordOwnRegion, withBackupOptions, type BackupRequest } from './run.ts'
 import { stopMsMax, type TaskKind, type TaskMessage, type TaskSettings } from './task.ts'
 
 /** Resolves when the message has been written, or the supervisor is gone. */
@@ -14,14 +14,16 @@ const send = (message: TaskMessage): Promise<void> =>
   new Promise((resolve) => process.send?.(message, undefined, undefined, () => resolve()))
 
 const tasks: Readonly<Record<TaskKind, (request: BackupRequest, settings: TaskSettings) => Promise<void>>> = {
-  archive: (request) => withBackupOptions(request, (options) => followJournal({ ...options, isScheduled: true })),
+  archive: (request) =>
+    withBackupOptions(request, (options) => followAndRecordRegion(request.dir, { ...options, isScheduled: true })),
   schedule: (request, settings) =>
     withBackupOptions(request, async (options) => send({ type: 'due', ms: await runSchedule(options, settings) })),
   async record(request) {
     if ((await request.destination.read(archiveFile)) === undefined) return
-    await withBackupOptions(request, (options) =>
-      recordHistory(options.destination, options.history, options.clusterVersion),
-    )
+    await withBackupOptions(request, async (options) => {
+      await recordHistory(options.destination, options.history, options.clusterVersion)
+      await recordOwnRegion(request.dir, options)
+    })
   },
 }
 

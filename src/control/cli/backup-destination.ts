@@ -5,6 +5,7 @@
  */
 import { Option, type Command } from 'commander'
 import type { Archive, DestinationOptions, RestoreTarget } from '../../backup/index.ts'
+import { historyName } from '../../backup/history/history.ts'
 import { quoteShellWord } from '../../core/quote.ts'
 import { fieldsOf } from '../json.ts'
 import { printProgress } from './option.ts'
@@ -37,14 +38,16 @@ export const toDestinationOptions = (where: unknown, keyFile: unknown, history?:
 
 /** Reads the current contents of a backup destination. If a failover has forked its history, prints what is abandoned. */
 export async function openArchiveAt(from: ArchiveSource, wanted?: RestoreTarget): Promise<Archive> {
-  const { chooseHistory, openDestination, readArchive } = await loadBackupModule()
-  const { destination, notices } = await chooseHistory(
+  const { chooseHistory, openDestination, readArchive, requireNoDoubt } = await loadBackupModule()
+  const chosen = await chooseHistory(
     await openDestination(from),
     from.history,
     wanted?.kind === 'time' ? wanted.ms : undefined,
   )
-  for (const notice of notices) printProgress(notice)
-  return readArchive(destination)
+  if (wanted?.kind === 'end' && from.history === undefined)
+    requireNoDoubt(chosen, `add --history ${historyName(chosen.history)}, or specify a position or a time`)
+  for (const notice of chosen.notices) printProgress(notice)
+  return readArchive(chosen.destination)
 }
 
 /** Returns the command that creates `target` from a destination, for a hint. */

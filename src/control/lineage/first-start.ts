@@ -15,6 +15,7 @@ import {
   journalIdentity,
   openDestination,
   readArchive,
+  requireNoDoubt,
   timeText,
   withCancellableReads,
   type Archive,
@@ -125,6 +126,8 @@ async function openArchive(
   atMs?: number,
 ): Promise<{ readonly archive: Archive; readonly history: Lineage; readonly notices: readonly string[] }> {
   const root = withCancellableReads(await openDestination({ where, keyFile: options.backupKeyFile }), signal)
-  const { destination, history, notices } = await chooseHistory(root, undefined, atMs)
+  const chosen = await chooseHistory(root, undefined, atMs)
+  if (atMs === undefined) requireNoDoubt(chosen, 'add --restore-time with a time that "allwrite backup list" shows')
+  const { destination, history, notices } = chosen
   return { archive: await readArchive(destination), history, notices }
 }

@@ -25,6 +25,7 @@ import {
   formatRestoreCommand,
   openArchiveAt,
   loadBackupModule,
+  historyOption,
   keyOption,
   toDestinationOptions,
 } from '../backup-destination.ts'
@@ -57,6 +58,7 @@ export function addClone(program: Command): void {
         parseRate,
       ),
     )
+    .addOption(historyOption())
     .addOption(keyOption())
     .addOption(pgBinOption())
     .addOption(dataOption())
@@ -68,7 +70,7 @@ export function addClone(program: Command): void {
       ),
     )
     .action(async (options: unknown) => {
-      const { to, from, data, nodes, copyRate, keyFile, pgBin, ...moment } = fieldsOf(options)
+      const { to, from, data, nodes, copyRate, keyFile, history, pgBin, ...moment } = fieldsOf(options)
       const begun = performance.now()
       const dir = resolve(String(data))
       const target = resolve(String(to))
@@ -83,7 +85,7 @@ export function addClone(program: Command): void {
       if (wanted.kind === 'time') printProgress(`target time: ${new Date(wanted.ms).toISOString()}`)
       if (from !== undefined) {
         const { chooseBackup } = await loadBackupModule()
-        const destination = toDestinationOptions(from, keyFile)
+        const destination = toDestinationOptions(from, keyFile, history)
         const archive = await openArchiveAt(destination, wanted)
         const choice = await chooseBackup(archive, wanted)
         const basePort = await findFreeBasePort((readClusterFile(dir)?.basePort ?? defaults.basePort) + portsApart)
