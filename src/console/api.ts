@@ -62,7 +62,7 @@ export interface Commands {
   /** Sets the session cookie. A role that is neither a superuser nor a member of `pg_monitor` gets 403. */
   readonly login: { readonly request: LoginRequest; readonly response: SessionInfo }
   readonly logout: { readonly request: NoFields; readonly response: SessionInfo }
-  /** Cancels a session's query or terminates the session. `signalled` is false if the session no longer exists. */
+  /** Cancels a session's query or terminates the session. `signalled` is false if that query or session has ended. */
   readonly 'sessions/signal': { readonly request: SignalRequest; readonly response: { readonly signalled: boolean } }
   /** Changes nothing. */
   readonly 'backtrack/preview': { readonly request: PreviewRequest; readonly response: BacktrackPreview }
@@ -499,6 +499,8 @@ export interface SessionRow {
   readonly database: string | null
   readonly application: string
   readonly client: string | null
+  /** The address and port of the client. A pool's connection keeps its PID when another client borrows it. */
+  readonly clientId?: string
   /** As in `pg_stat_activity`. */
   readonly state: string | null
   /** Such as `Lock: transactionid`. */
@@ -521,6 +523,10 @@ export interface SignalRequest {
   readonly pid: number
   /** From the {@link SessionRow}, so that a later session with the same PID is not affected. */
   readonly backendStart: number
+  /** From the {@link SessionRow}, so that the next client of a pool's connection is not affected. */
+  readonly clientId?: string | undefined
+  /** From the {@link SessionRow}, so that a later query is not cancelled. */
+  readonly queryStart?: number | null | undefined
 }
 
 export interface StatementsRequest {

@@ -8,7 +8,7 @@ import { after, before, describe, test } from 'node:test'
 import { withClient } from '#testing/client.ts'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { until } from '#testing/wait.ts'
-import type { NodeActionRequest, TransactionSearch } from '#console/api.ts'
+import type { NodeActionRequest, SignalRequest, TransactionSearch } from '#console/api.ts'
 import { ConsoleClient } from './console-client.ts'
 
 const database = 'postgres'
@@ -240,11 +240,40 @@ void describe('the console of one machine', { skip: needsCluster }, () => {
       assert.match(first.query, /sécret/)
       assert.equal((await monitor.get('sessions')).sessions[0]?.query, 'select pg_advisory_lock(?), ?')
 
-      const request = { signal: 'terminate', pid: first.pid, backendStart: first.backendStart } as const
+      const request = {
+        signal: 'terminate',
+        pid: first.pid,
+        backendStart: first.backendStart,
+        clientId: first.clientId,
+      } as const
       assert.equal((await monitor.send('sessions/signal', request)).status, 403)
       assert.deepEqual(await admin.post('sessions/signal', { ...request, backendStart: 1 }), { signalled: false })
       assert.deepEqual(await admin.post('sessions/signal', request), { signalled: true })
       await waiting
+    })
+  })
+
+  test('a signal reaches neither a later query nor another client', async () => {
+    await withClient(cluster.url, async (client) => {
+      client.on('error', () => undefined)
+      const run = async (seconds: number) => {
+        const cancelled = assert.rejects(client.query(`select pg_sleep(${seconds})`), { code: '57014' })
+        const { pid, backendStart, clientId, queryStart } = await until('the query is listed', async () => {
+          const { sessions } = await admin.get('sessions', { search: `pg_sleep(${seconds})` })
+          return sessions.find(({ wait }) => wait?.includes('PgSleep'))
+        })
+        return { cancelled, request: { signal: 'cancel', pid, backendStart, clientId, queryStart } as const }
+      }
+      const send = async (request: SignalRequest) => (await admin.post('sessions/signal', request)).signalled
+      const first = await run(301)
+      assert.equal(await send(first.request), true)
+      await first.cancelled
+      assert.equal(await send(first.request), false)
+      const second = await run(302)
+      assert.equal(await send(first.request), false)
+      assert.equal(await send({ ...second.request, signal: 'terminate', clientId: '127.0.0.1:1' }), false)
+      assert.equal(await send(second.request), true)
+      await second.cancelled
     })
   })
 

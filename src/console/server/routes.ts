@@ -91,8 +91,9 @@ export function createRoutes({ cluster, monitor, catalog, connections }: RouteSe
     'sessions/signal': {
       level: 'admin',
       async handle(input, viewer) {
-        const { signal, pid, backendStart } = parseInput(signalInput, input)
-        const signalled = await sessions.signal(viewer.identity(), { signal, pid, backendStart })
+        const request = parseInput(signalInput, input)
+        const { signal, pid } = request
+        const signalled = await sessions.signal(viewer.identity(), request)
         if (signalled)
           audit(
             viewer,
@@ -203,6 +204,8 @@ const signalInput = {
   signal: oneOf(['cancel', 'terminate']),
   pid: integer(1, 2 ** 31 - 1),
   backendStart: integer(0, Number.MAX_SAFE_INTEGER),
+  clientId: v.optional(text),
+  queryStart: v.nullish(integer(0, Number.MAX_SAFE_INTEGER)),
 }
 const rowInput = { database: text, table: text, key: v.pipe(v.array(text), v.nonEmpty('must not be empty')) }
 

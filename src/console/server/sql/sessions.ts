@@ -23,6 +23,7 @@ export interface Activity extends Omit<SessionRow, 'blockedBy' | 'blocks'> {
 }
 
 const unixMs = (column: string): string => `floor(extract(epoch FROM ${column}) * 1000)`
+const clientIdSql = `concat(client_addr, ':', client_port)`
 
 // The source of allwrite.activity also has the kind of each session's client, unless its node runs an earlier release.
 const activitySql = `
@@ -31,7 +32,7 @@ const activitySql = `
            CASE WHEN wait_event <> 'ClientRead' THEN wait_event_type || ': ' || wait_event END AS wait, coalesce(left(query, 1024), '') AS query,
            coalesce(${unixMs('backend_start')}, 0) AS "backendStart", ${unixMs('xact_start')} AS "transactionStart",
            ${unixMs('query_start')} AS "queryStart", coalesce(blocked_by, '{}') AS blockers,
-           CASE WHEN client_kind = 'pool' THEN concat(client_addr, ':', client_port) END AS borrower,
+           ${clientIdSql} AS "clientId", CASE WHEN client_kind = 'pool' THEN ${clientIdSql} END AS borrower,
            client_kind = 'internal' AND (xact_start < now() - interval '10 s') IS NOT TRUE AS "isInternal"
       FROM json_to_recordset(allwrite.ask_cluster('sessions and blockers')) AS p (
         node text, kind text, client_kind text, blocked_by integer[], datname text, pid integer, usename text, application_name text, client_addr text, client_port integer,
@@ -39,7 +40,11 @@ const activitySql = `
      WHERE kind = 'client') a`
 
 const signalSql = (signal: SignalRequest['signal']): string => `
-  WITH found AS MATERIALIZED (SELECT pid FROM allwrite.activity WHERE pid = $1::integer AND ${unixMs('backend_start')} = $2::bigint)
+  WITH found AS MATERIALIZED (
+    SELECT pid FROM allwrite.activity
+     WHERE pid = $1::integer AND ${unixMs('backend_start')} = $2::bigint
+       AND $3::text IN ('', concat(host(client_addr), ':', client_port))
+       AND (${signal === 'terminate'} OR state = 'active' AND $4::text IN ('', ${unixMs('query_start')}::text)))
   SELECT to_json(coalesce(bool_or(pg_${signal}_backend(pid)), false)) FROM found`
 
 export class SessionList {
@@ -60,10 +65,11 @@ export class SessionList {
     return { time, ...selectSessions(rows, access, request) }
   }
 
-  /** Returns false if the session no longer exists. */
-  async signal(identity: SqlIdentity, { signal, pid, backendStart }: SignalRequest): Promise<boolean> {
+  /** Returns false if the query has finished, or the client has left the connection. */
+  async signal(identity: SqlIdentity, request: SignalRequest): Promise<boolean> {
+    const { signal, pid, backendStart, clientId, queryStart } = request
     const isSignalled = await this.#connections.use(identity, identity.database, (connection) =>
-      connection.query<boolean>(signalSql(signal), [String(pid), String(backendStart)]),
+      connection.query<boolean>(signalSql(signal), [pid, backendStart, clientId ?? '', queryStart ?? ''].map(String)),
     )
     this.#poll.invalidate()
     return isSignalled

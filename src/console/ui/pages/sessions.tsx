@@ -179,14 +179,16 @@ const signalTexts = {
   cancel: {
     title: 'Cancel the query of',
     confirmLabel: 'Cancel query',
-    effect: 'The query that the session is running now fails with an error. The session stays connected.',
+    effect: 'If this query is still running, it fails with an error. The session stays connected.',
     done: 'Cancelled the query of',
+    missed: 'Nothing was cancelled, because that query had already finished',
   },
   terminate: {
     title: 'Terminate',
     confirmLabel: 'Terminate session',
     effect: 'The session is disconnected. Its open transaction is rolled back, and its locks are released.',
     done: 'Terminated',
+    missed: 'Nothing was terminated, because that client had already left the connection',
   },
 } as const
 
@@ -199,11 +201,12 @@ function SessionDialog({ row, signal, onClose }: Selection & { readonly onClose:
       </Dialog>
     )
   }
-  const { title, confirmLabel, effect, done } = signalTexts[signal]
+  const { title, confirmLabel, effect, done, missed } = signalTexts[signal]
   const send = async (): Promise<void> => {
-    const { signalled } = await command('sessions/signal', { signal, pid: row.pid, backendStart: row.backendStart })
+    const { pid, backendStart, clientId, queryStart } = row
+    const { signalled } = await command('sessions/signal', { signal, pid, backendStart, clientId, queryStart })
     if (signalled) showToast('good', `${done} ${name}`)
-    else showToast('neutral', `${capitalize(name)} had already ended`)
+    else showToast('neutral', missed)
   }
   return (
     <Confirm title={`${title} ${name}?`} confirmLabel={confirmLabel} isDestructive onConfirm={send} onClose={onClose}>
