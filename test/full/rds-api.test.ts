@@ -156,9 +156,9 @@ test('an invalid request gets the error code of RDS, and changes nothing', { ski
   assert(!existsSync(join(cluster.dir, 'rds.json')))
 })
 
-test('without a backup schedule, any retention period is stored, as in release 0.3.0', { skip }, async () => {
-  await rds.modifyDBCluster({ ...shop, BackupRetentionPeriod: 7 })
-  assert.equal((await describeCluster()).BackupRetentionPeriod, 7)
+test('without a backup schedule, the API does not pretend to keep backups', { skip }, async () => {
+  await assert.rejects(rds.modifyDBCluster({ ...shop, BackupRetentionPeriod: 7 }), { message: /--backup-every/ })
+  assert.equal((await describeCluster()).BackupRetentionPeriod, 0)
 })
 
 test('a request needs a valid signature and a policy that allows it', { skip }, async () => {

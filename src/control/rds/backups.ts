@@ -29,13 +29,9 @@ export const isReachable = (host: RdsHost, { destination, machine }: SnapshotRec
 
 const dayMs = 86_400_000
 
-/** Returns the whole days of this machine's `--backup-retain`, or undefined if it has no backup schedule. */
-export const scheduledRetentionDays = ({ options: { backupSchedule } }: RdsHost): number | undefined =>
-  backupSchedule && Math.floor(backupSchedule.retainMs / dayMs)
-
-/** Without a schedule, the operator runs the backups, and the API only stores the period. */
-export const retentionDaysOf = ({ host, state }: RdsRequest): number =>
-  scheduledRetentionDays(host) ?? Number(state.cluster.attributes['BackupRetentionPeriod'] ?? 0)
+/** Returns the whole days of this machine's `--backup-retain`, or 0 if it has no backup schedule. */
+export const retentionDaysOf = ({ host }: RdsRequest): number =>
+  Math.floor((host.options.backupSchedule?.retainMs ?? 0) / dayMs)
 
 /** Returns the time up to which the archive has every commit, if there is also a scheduled base backup. */
 export function latestRestorableTimeOf({ commands }: RdsHost): Date | undefined {

@@ -11,7 +11,7 @@ import { verifierOfPassword } from '../../../wire/pgwire/scram-client.ts'
 import { defaultIterations } from '../../../wire/pgwire/scram.ts'
 import { appUser } from '../../config/options.ts'
 import { deriveHttpToken } from '../../http/http-access.ts'
-import { latestRestorableTimeOf, retentionDaysOf, scheduledRetentionDays } from '../backups.ts'
+import { latestRestorableTimeOf, retentionDaysOf } from '../backups.ts'
 import { errorText, invalidValue, RdsError } from '../protocol/errors.ts'
 import { listingParameters, pageOf } from '../protocol/listing.ts'
 import { NamedList, type XmlFields } from '../protocol/xml.ts'
@@ -183,9 +183,12 @@ async function modify(request: RdsRequest): Promise<XmlFields> {
     true,
     'Only members of rds_iam log in by token. In Terraform, set iam_database_authentication_enabled = true.',
   )
-  const retention = scheduledRetentionDays(host)
-  if (retention !== undefined)
-    requireUnchanged(parameters, 'BackupRetentionPeriod', retention, 'Set it with --backup-retain.')
+  requireUnchanged(
+    parameters,
+    'BackupRetentionPeriod',
+    retentionDaysOf(request),
+    'Set it with --backup-retain, which requires --backup-to and --backup-every.',
+  )
   requireUnchanged(parameters, 'ManageMasterUserPassword', false, 'Use MasterUserPassword.')
   // Validate the attributes first, so that an invalid request changes nothing.
   storeClusterAttributes(emptyResource(), request)
