@@ -268,6 +268,8 @@ void describe('the console of one machine', { skip: needsCluster }, () => {
       const first = await run(301)
       assert.equal(await send(first.request), true)
       await first.cancelled
+      // The error reaches the client before its backend is idle.
+      await client.query('select')
       assert.equal(await send(first.request), false)
       const second = await run(302)
       assert.equal(await send(first.request), false)

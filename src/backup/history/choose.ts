@@ -7,7 +7,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import { listBackups } from '../archive/catalog.ts'
 import { listFrames } from '../archive/journal-archive.ts'
 import type { Destination } from '../destination/destination.ts'
-import { generationOf, generationStart, historyName, sharedUntil, type History } from './history.ts'
+import { generationStart, historyName, sharedUntil, type History } from './history.ts'
 import { findSilentRegions } from './regions.ts'
 import { readHistories, type StoredHistory } from './stored.ts'
 import { viewHistory } from './view.ts'
@@ -44,7 +44,7 @@ export const chooseHistory = async (root: Destination, name?: string, atMs = Inf
   const cause = recovery ? `the recovery to generation ${recovery.generation}` : `the failover to region "${region}"`
   const using = `using history ${historyName(surviving)}, which ${cause} started after position ${recovery?.position ?? after}`
   const notices = all.length === 1 ? [] : [using, ...abandoned.flat()]
-  const silent = await findSilentRegions(root, generationOf(surviving))
+  const silent = await findSilentRegions(root, surviving)
   if (silent.length === 0) return { destination, history: chosen, notices }
   const doubt = `region "${silent.join('" or "')}" does not write to this destination; if the cluster has failed over to it, the archive may end with abandoned commits, and lacks all later ones`
   return { destination, history: chosen, notices: [...notices, `warning: ${doubt}`], doubt }

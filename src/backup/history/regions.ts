@@ -8,6 +8,7 @@ import * as v from 'valibot'
 import { listOf, parseAs, text, wholeNumber } from '../../core/json-schema.ts'
 import { readJson, writeJson } from '../archive/catalog.ts'
 import type { Destination } from '../destination/destination.ts'
+import { generationOf, type History } from './history.ts'
 
 const prefix = 'regions/'
 
@@ -31,16 +32,15 @@ export async function recordRegion(root: Destination, report: RegionReport): Pro
   if (JSON.stringify(await readJson(root, name)) !== JSON.stringify(report)) await writeJson(root, name, report)
 }
 
-/**
- * Returns the secondary regions that could have become the primary without the destination's knowledge.
- * @param generation counts only the reports of this generation
- */
-export async function findSilentRegions(root: Destination, generation: number): Promise<readonly string[]> {
+/** Returns the secondary regions that could have become the primary without the destination's knowledge. */
+export async function findSilentRegions(root: Destination, surviving: History): Promise<readonly string[]> {
   const reports: RegionReport[] = []
   for (const { name } of await root.list(prefix))
     reports.push(parseAs(reportSchema, await readJson(root, name), `"${name}" in "${root.name}" is damaged`))
-  const current = reports.filter((report) => report.generation === generation)
+  const current = reports.filter((report) => report.generation === generationOf(surviving))
   const newest = current.toSorted((one, other) => one.epoch - other.epoch || one.revision - other.revision).at(-1)
-  const heard = new Set([newest?.primary, ...current.map(({ region }) => region)])
-  return newest?.regions.filter((region) => !heard.has(region)) ?? []
+  if (newest === undefined) return []
+  // A writer records a failover before it updates its report.
+  const primary = surviving.epoch > newest.epoch ? surviving.branches.at(-1)?.region : newest.primary
+  return newest.regions.filter((region) => region !== primary && !current.some((report) => report.region === region))
 }

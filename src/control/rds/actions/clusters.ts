@@ -166,7 +166,7 @@ async function setMasterPassword(request: RdsRequest, password: string): Promise
 }
 
 async function modify(request: RdsRequest): Promise<XmlFields> {
-  const { parameters, host } = request
+  const { parameters } = request
   request.requireCluster()
   requireEngineVersion(request)
   requireUnchanged(parameters, 'NewDBClusterIdentifier', request.clusterName, 'Start the cluster with --name.')
