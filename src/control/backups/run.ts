@@ -103,7 +103,8 @@ export async function followAndRecordRegion(dir: string, options: BackupOptions)
       )
       .finally(() => (recording = undefined))
   }
-  await followJournal({ ...options, onState }).finally(() => recording)
+  await followJournal({ ...options, onState })
+  await recording
 }
 
 /** Archives the journal until the signal aborts. After a regional failover, it continues with the new history. */
