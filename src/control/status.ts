@@ -73,6 +73,8 @@ export interface ClusterStatus {
   readonly state: 'down' | 'starting' | 'up' | 'stopping' | 'unattended'
   /** Set while `allwrite stop --wait` checks whether this machine can stop, and after that check has passed. */
   readonly isAboutToStop?: true
+  /** Set for the whole duration of `allwrite stop --wait`. */
+  readonly isWaitingToStop?: true
   readonly dir: string
   /** The supervisor's process ID. */
   readonly pid: number | null

@@ -14,6 +14,7 @@ import { assertNothingLost } from '#testing/convergence.ts'
 import { describeErrors, loadTable, startLoad } from '#testing/load.ts'
 import { freePorts } from '#testing/ports.ts'
 import { signal } from '#testing/processes.ts'
+import { startProxy } from '#testing/proxy.ts'
 import { createProxyArgs, startRemoteProxy, type TestProxy } from '#testing/remote-proxy.ts'
 import { run } from '#testing/tools.ts'
 import { until } from '#testing/wait.ts'
@@ -106,15 +107,36 @@ test('a cancel request works on any remote proxy, but only with the right key', 
   }
 })
 
-test('a remote proxy follows the stored pg_hba.conf', options, async () => {
+test('a cancel request passes between built-in, additional and remote proxies', options, async () => {
+  await using first = await startProxy(cluster, 'cluster')
+  await using second = await startProxy(cluster, 'cluster')
+  await using observer = await open(cluster.url)
+  const isSleeping = () => valueOf(observer, `select count(*) = 1 from pg_stat_activity where wait_event = 'PgSleep'`)
+  const urls = [cluster.url, first.url, second.url, proxy.urlFor(cluster)]
+  for (const own of urls) {
+    await using client = await open(own)
+    for (const other of urls) {
+      const cancelled = assert.rejects(client.query('select pg_sleep(100)'), { code: '57014' })
+      await until('the statement runs', isSleeping)
+      await sendCancel(other, client)
+      await cancelled
+    }
+  }
+})
+
+test('remote and additional proxies follow the stored pg_hba.conf', options, async () => {
+  await using additional = await startProxy(cluster, 'cluster')
   await withClient(cluster.url, (client) => client.query(`create role guest login password 'guest'`))
-  const url = Object.assign(new URL(proxy.urlFor(cluster)), { username: 'guest', password: 'guest' }).href
-  const logIn = () => withClient(url, async () => 'accepted').catch(({ code }) => code)
-  assert.equal(await logIn(), 'accepted')
+  const urls = [proxy.urlFor(cluster), additional.url].map(
+    (url) => Object.assign(new URL(url), { username: 'guest', password: 'guest' }).href,
+  )
+  const logIn = async (): Promise<string> =>
+    (await Promise.all(urls.map((url) => withClient(url, async () => 'accepted').catch(({ code }) => code)))).join()
+  assert.equal(await logIn(), 'accepted,accepted')
   const path = join(proxy.dir, 'pg_hba.conf')
   writeFileSync(path, 'host all guest all reject\nhost all all all scram-sha-256\n')
   await cluster.command(['config', 'apply', '--hba', path])
-  await until('the role is rejected', async () => (await logIn()) === '28000')
+  await until('the role is rejected', async () => (await logIn()) === '28000,28000')
 })
 
 test('a stopping proxy fails readiness, lets transactions finish, and then ends their sessions', options, async () => {

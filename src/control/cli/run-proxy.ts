@@ -3,12 +3,15 @@
  *
  * @module
  */
+import { unwatchFile, watchFile, type Stats } from 'node:fs'
 import { createServer } from 'node:http'
 import { resolve } from 'node:path'
 import { AllwriteError } from '../../core/errors.ts'
 import { rereading } from '../../core/secrets.ts'
 import { startProxy, type EndpointSpec, type Pooling, type Proxy } from '../../proxy/index.ts'
-import { readSecrets } from '../data-dir/cluster-dir.ts'
+import { pathsOf, readSecrets } from '../data-dir/cluster-dir.ts'
+import { findSocketDir } from '../data-dir/socket-dir.ts'
+import { forwardCancel, serveAdditionalCancels } from '../ipc/cancels.ts'
 import { requestSupervisor } from '../ipc/control-client.ts'
 import { deriveHttpToken } from '../http/http-access.ts'
 import { sendJson, isReadRequest, send, targetOf } from '../http/http.ts'
@@ -18,6 +21,9 @@ import { threadsFor } from '../config/threads.ts'
 import { poolingOf } from '../config/proxy-config.ts'
 import { endpointsOf, poolOf } from './endpoint-options.ts'
 import { notRunningError } from './errors.ts'
+import { printProgress } from './option.ts'
+
+const watchEveryMs = 250
 
 /** @param fields the command's options */
 export async function runProxy(fields: Readonly<Record<string, unknown>>): Promise<void> {
@@ -36,26 +42,43 @@ export async function runProxy(fields: Readonly<Record<string, unknown>>): Promi
   }
   const { readerLag, readerStale, httpPort, threads } = fields
   const stop = signalled()
+  const dir = resolve(String(fields['data']))
   await using proxy = await startProxy({
     host: listenHost,
-    api: typeof fields['api'] === 'string' ? fields['api'].replace(/\/$/, '') : await apiOf(String(fields['data'])),
-    token: () => findHttpToken(resolve(String(fields['data']))),
+    api: typeof fields['api'] === 'string' ? fields['api'].replace(/\/$/, '') : await apiOf(dir),
+    token: () => findHttpToken(dir),
     endpoints,
     threads: typeof threads === 'number' ? threads : threadsFor(0),
     ...pooling(fields),
     ...(typeof readerLag === 'number' ? { lagMax: readerLag } : {}),
     ...(typeof readerStale === 'number' ? { staleMsMax: readerStale } : {}),
-    log: (message) => void process.stderr.write(`· ${message}\n`),
+    log: printProgress,
+    async forwardCancel(pid, secret) {
+      const runtime = findSocketDir(dir)
+      if (runtime !== undefined) await forwardCancel(runtime, pid, secret)
+    },
   })
-  process.on('SIGHUP', () => {
-    proxy.reload().catch((thrown: unknown) => process.stderr.write(`! ${AllwriteError.from(thrown).message}\n`))
-  })
+  using _reloads = reloadOnChange(dir, proxy)
+  await using _cancels = await serveAdditionalCancels(dir, endpoints[0]!.port, proxy, printProgress)
   await using http = typeof httpPort === 'number' ? await serveHttp(proxy, httpPort) : undefined
   for (const { name, port } of (await proxy.status()).endpoints)
     process.stderr.write(`· ${name} at ${listenHost}:${port}\n`)
   if (http) process.stderr.write(`· metrics at http://${listenHost}:${Number(httpPort)}/metrics\n`)
   process.stdout.write(`${JSON.stringify({ event: 'ready' })}\n`)
   await stop
+}
+
+/** Reloads the access rules after SIGHUP, and when their files change. No supervisor tells an additional proxy of a change. */
+function reloadOnChange(dir: string, proxy: Proxy): Disposable {
+  const reload = (): void => {
+    proxy.reload().catch((thrown: unknown) => process.stderr.write(`! ${AllwriteError.from(thrown).message}\n`))
+  }
+  const { hba, aws } = pathsOf(dir)
+  // An editor may briefly move the file away, and without pg_hba.conf every role could log in.
+  const onChange = ({ size }: Stats): void => void (size > 0 && reload())
+  process.on('SIGHUP', reload)
+  for (const path of [hba, aws]) watchFile(path, { interval: watchEveryMs }, onChange)
+  return { [Symbol.dispose]: () => [hba, aws].forEach((path) => unwatchFile(path)) }
 }
 
 /**

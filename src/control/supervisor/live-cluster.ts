@@ -92,7 +92,13 @@ class ClusterServices {
     this.#pausedHere = parts.operatorState.paused
     this.#written = JSON.stringify(parts.operatorState)
     this.#lifecycle = new Lifecycle(parts, { stopBackups: () => backups.stop(), close: () => this.#close() })
-    this.#proxies = new RemoteProxies(parts, { view: () => this.#reports.view(), isUp: () => state() === 'up', log })
+    this.#proxies = new RemoteProxies(parts, {
+      view: () => this.#reports.view(),
+      isUp: () => state() === 'up',
+      log,
+      cancelOnMachines: (key) =>
+        Promise.any([this.supervisor.cancelStatement(key), this.#commands.cancelStatement(key)]),
+    })
     this.#timer = setInterval(() => this.#poll(), pollEveryMs)
     const backups = createClusterBackups({ ...parts, state })
     this.#reports = new ClusterReports(parts, {
@@ -144,7 +150,9 @@ class ClusterServices {
       setPaused: (wanted) => this.#setPaused(wanted),
       createConsoleLink: () => this.#createConsoleLink(),
       serveControl: async (sockets) => {
-        this.#controls.push(await serveControl(sockets.control, this.#commands))
+        const cancelStatement = (key: unknown) =>
+          Promise.any([this.#commands.cancelStatement(key), this.#proxies.cancel(key)])
+        this.#controls.push(await serveControl(sockets.control, { ...this.#commands, cancelStatement }))
         this.#controls.push(await serveControl(sockets.machine, this.supervisor))
         await this.#proxies.start()
       },
@@ -168,7 +176,11 @@ class ClusterServices {
       pause: () => delay(2_000 * Math.random()),
     })
     return {
-      status: () => ({ ...this.#reports.status(), ...(turn.isAnnounced && { isAboutToStop: true }) }),
+      status: () => ({
+        ...this.#reports.status(),
+        ...(turn.isAnnounced && { isAboutToStop: true }),
+        ...(turn.isRequested && { isWaitingToStop: true }),
+      }),
       // The peer list of a terminating pod is no longer updated, and would prevent the removals that the pod waits for.
       report: () => ({ ...this.#reports.machineReport(), ...(turn.isRequested && { peers: undefined }) }),
       waitToStop: (onProgress, gone) =>

@@ -46,6 +46,8 @@ interface Sources {
   readonly view: () => ClusterView
   readonly isUp: () => boolean
   readonly log: (text: string) => void
+  /** Hands a cancel request to the proxies of all machines. Rejects if none has the key. */
+  readonly cancelOnMachines: (key: unknown) => Promise<void>
 }
 
 export class RemoteProxies implements Disposable {
@@ -180,10 +182,16 @@ export class RemoteProxies implements Disposable {
 
   /** Resolves when the key's proxy has delivered the request, or no other proxy has the key. */
   async #forwardCancel(key: object, sender: string): Promise<void> {
+    await Promise.any([this.cancel(key, sender), this.#sources.cancelOnMachines(key)]).catch(() => undefined)
+  }
+
+  /** Hands a cancel request to the remote proxies other than its sender. Rejects if none has the key. */
+  async cancel(key: unknown, sender?: string): Promise<void> {
+    const body = v.parse(cancelSchema, key)
     const deliveries = this.#proxies()
       .filter(({ instance }) => instance !== sender)
-      .map(async ({ channel }) => v.parse(v.literal(true), await channel.call('cancel', key, silentMsMax)))
-    await Promise.any(deliveries).catch(() => undefined)
+      .map(async ({ channel }) => v.parse(v.literal(true), await channel.call('cancel', body, silentMsMax)))
+    await Promise.any(deliveries)
   }
 
   [Symbol.dispose](): void {
