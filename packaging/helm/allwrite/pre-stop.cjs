@@ -3,13 +3,20 @@ const { spawn } = require('node:child_process')
 const { lookup } = require('node:dns')
 
 let stop
+/** The number of machines that wait to stop, including this one. */
+let waiting = 1
 
 /** A failure of the command says nothing about the quorum, so it is repeated. An image before 0.5.0 exits with code 2. */
 function requestStop(attemptsLeft) {
   stop = spawn('allwrite', ['stop', '--wait'], { stdio: ['ignore', 'ignore', 'pipe'] })
   stop.on('error', () => undefined)
-  // If the container exits before its hook, Kubernetes reports a failed hook.
-  stop.stderr.on('data', (text) => (/stopping|no cluster is running/.test(text) ? end() : process.stderr.write(text)))
+  waiting = 1
+  stop.stderr.on('data', (text) => {
+    // If the container exits before its hook, Kubernetes reports a failed hook.
+    if (/stopping|no cluster is running/.test(text)) return end()
+    for (const [, count] of String(text).matchAll(/machines that wait to stop: (\d+)/g)) waiting = Number(count)
+    process.stderr.write(text)
+  })
   stop.on('close', (code) => {
     if (code === 0 || code === 2) process.exit()
     if (attemptsLeft === 0) process.exit(1)
@@ -28,9 +35,12 @@ setTimeout(() => {
 
   // If the service was deleted, all pods are meant to stop. An outage of DNS has another error code.
   let misses = 0
-  const onLookup = (error) => {
+  // If all pods wait and no new one appears for two minutes, none will. A namespace's deletion removes the service only after the pods.
+  let stalls = 0
+  const onLookup = (error, pods) => {
     misses = error?.code === 'ENOTFOUND' ? misses + 1 : 0
-    if (misses === 5) end()
+    stalls = waiting > 1 && pods?.length <= waiting ? stalls + 1 : 0
+    if (misses === 5 || stalls === 60) end()
   }
-  setInterval(() => lookup(process.argv[1], onLookup), 2000)
+  setInterval(() => lookup(process.argv[1], { all: true }, onLookup), 2000)
 }, 5000)

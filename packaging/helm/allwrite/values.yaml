@@ -80,6 +80,9 @@ networkPolicy:
   # Machines and proxies outside this release that may connect to etcd and the link. If empty, none may.
   peers: []
 
+# The address on which the pods listen. The default covers IPv4, or IPv6 if a pod has only that. If pods have both and IPv6 comes first, set "::".
+listen: 0.0.0.0
+
 # Further options of "allwrite up", as in its --config file. Example: { backtrack-window: 24h }
 options: {}
 

@@ -30,7 +30,7 @@ import { readSecretFile } from '../config/option-files.ts'
 import { addStoredOptions, readStoredOptions, selectStoredOptions } from '../config/stored-options.ts'
 import { containsCluster } from '../data-dir/cluster-dir.ts'
 import type { Fields } from '../json.ts'
-import { parseHost } from '../machines/address.ts'
+import { parseHost, resolveListen } from '../machines/address.ts'
 import { parseRetention, readBackupSchedule, readRestoreOptions, resolveDestination } from '../backups/options.ts'
 import { withConfigFile } from './config-file.ts'
 import { addressOption, checkedOption, dataOption, printProgress, threadsOption, wordsOf } from './option.ts'
@@ -276,7 +276,7 @@ export function readRunOptions(fields: Readonly<Record<string, unknown>>): UpOpt
     fsync: typeof fields['fsync'] === 'boolean' ? fields['fsync'] : undefined,
     pgBin: text('pgBin') === 'path' ? 'path' : path('pgBin'),
     etcdBin: path('etcdBin'),
-    listen: text('listen') ?? listenHost,
+    listen: resolveListen(text('listen') ?? listenHost),
     listenNodes: fields['listenNodes'] === true,
     zone: text('zone') ?? undefined,
     preferZone: text('preferZone') ?? undefined,

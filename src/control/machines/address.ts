@@ -54,6 +54,12 @@ const interfaces = (): readonly NetworkInterfaceInfo[] =>
 
 const isOfInterface = (host: string): boolean => interfaces().some(({ address }) => address === host)
 
+/** Returns the address to bind for `--listen`. 0.0.0.0 means all addresses, so it includes IPv6 on a machine that has nothing else. */
+export const resolveListen = (listen: string, own = interfaces()): string => {
+  const routed = own.filter(({ address, internal }) => !internal && !/^(?:169\.254\.|fe80:)/i.test(address))
+  return listen === '0.0.0.0' && routed.length > 0 && routed.every(({ family }) => family === 'IPv6') ? '::' : listen
+}
+
 /** Returns true if `host` resolves to an address of this machine. Debian gives a machine's own name a loopback address. */
 export const resolvesToThisMachine = async (host: string): Promise<boolean> =>
   (await lookup(host, { all: true }).catch(() => [])).some(
@@ -67,7 +73,7 @@ export const resolvesToThisMachine = async (host: string): Promise<boolean> =>
  */
 export const listenAddressFor = (listen: string, host: string): string => {
   if (listen !== listenHost) return listen
-  return isOfInterface(host) ? host : '0.0.0.0'
+  return isOfInterface(host) ? host : resolveListen('0.0.0.0')
 }
 
 /** Returns the address of a cluster's first machine. */

@@ -18,6 +18,7 @@ const createCluster = (count: number, voters = count) => {
     machine,
     state: 'up',
     ...(turns.get(machine)!.isAnnounced && { isAboutToStop: true }),
+    ...(turns.get(machine)!.isRequested && { isWaitingToStop: true }),
     machines: ids.map((id, index) => ({
       id,
       address: id,
@@ -54,6 +55,7 @@ test('if all machines wait to stop at once, only a minority stops', async () => 
     using cluster = createCluster(count)
     await cluster.stop(...cluster.ids)
     assert.equal(cluster.down.size, (count - 1) / 2)
+    assert(cluster.reasons.has(`machines that wait to stop: ${(count + 1) / 2}`))
   }
 })
 
@@ -62,7 +64,7 @@ test('a voting member waits until a missing one has returned, and a machine with
   cluster.down.add('m1')
   await cluster.stop('m3', 'm4')
   assert.deepEqual([...cluster.down], ['m1', 'm4'])
-  assert.deepEqual([...cluster.reasons], ['waiting to stop: only 1 of 3 voting members would remain'])
+  assert.equal([...cluster.reasons][0], 'waiting to stop: only 1 of 3 voting members would remain')
   cluster.down.delete('m1')
   await ticks(20)
   assert(cluster.down.has('m3'))

@@ -16,7 +16,10 @@ import { inRegionOfEtcd, missingQuorum } from '../machines/quorum.ts'
 import type { ClusterStatus } from '../status.ts'
 import { wouldServe } from './node-report.ts'
 
-export type StopStatus = Pick<ClusterStatus, 'state' | 'isAboutToStop' | 'machines' | 'nodes' | 'region'> & {
+export type StopStatus = Pick<
+  ClusterStatus,
+  'state' | 'isAboutToStop' | 'isWaitingToStop' | 'machines' | 'nodes' | 'region'
+> & {
   /** The machine that reports the status. */
   readonly machine: string
 }
@@ -89,7 +92,7 @@ export class StopTurn {
     const cancel = new AbortController()
     void gone.then(() => cancel.abort())
     const reported = new Set<string>()
-    let attemptsWithoutQuorum = 0
+    let [attemptsWithoutQuorum, waiting] = [0, 1]
     this.#waits++
     while (!cancel.signal.aborted) {
       this.#announcements++
@@ -101,6 +104,10 @@ export class StopTurn {
       this.#announcements--
       if (!reported.has(reason)) onProgress(`waiting to stop: ${reason}`)
       reported.add(reason)
+      const previous = waiting
+      waiting = 1 + others.filter(({ isWaitingToStop }) => isWaitingToStop).length
+      // The chart's preStop hook reads this message.
+      if (waiting !== previous) onProgress(`machines that wait to stop: ${waiting}`)
       await this.#options.pause()
     }
     this.#waits--

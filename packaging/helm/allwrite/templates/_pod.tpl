@@ -53,7 +53,7 @@ spec:
         - name: ALLWRITE_DATA
           value: /var/lib/allwrite/data
         - name: ALLWRITE_LISTEN
-          value: 0.0.0.0
+          value: {{ .Values.listen | default "0.0.0.0" | quote }}
         # The release's values are complete, so an option that they no longer have must not stay in effect.
         - name: ALLWRITE_FORGET
           value: all

@@ -44,7 +44,7 @@ spec:
             - --config=/run/allwrite/config/proxy-options.yaml
             - --peers-file=/run/allwrite/config/peers
             - --secret-file=/run/allwrite/secret/peer-secret
-            - --listen=0.0.0.0
+            - {{ printf "--listen=%s" (.Values.listen | default "0.0.0.0") | quote }}
             - --drain-delay=5s
             - --drain-timeout={{ .Values.proxy.drainSeconds }}s
             {{- if .Values.tls.secretName }}

@@ -12,6 +12,7 @@ import { readOptionFile, readSecretFile } from '../../config/option-files.ts'
 import { defaults, endpointPorts, listenHost, machinePorts, requireTlsPair } from '../../config/options.ts'
 import { threadsFor } from '../../config/threads.ts'
 import type { Fields } from '../../json.ts'
+import { resolveListen } from '../../machines/address.ts'
 import { parsePeers } from '../../peers/declaration.ts'
 import { parseToken, tokenOfPeerSecret, type ProxyToken } from '../token.ts'
 import type { RemoteProxyOptions } from './remote-proxy.ts'
@@ -65,7 +66,7 @@ export function readCommandOptions(fields: Fields): CommandOptions {
     peers: rereading(() => parsePeers(readPeerList(fields), machinePorts(basePort).port)),
     token: rereading(() => readToken(fields)),
     proxy: {
-      host: textOf(fields['listen']) ?? listenHost,
+      host: resolveListen(textOf(fields['listen']) ?? listenHost),
       endpoints,
       threads: number('threads') ?? threadsFor(0),
       ...(lagMax !== undefined && { lagMax }),
