@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { unwatchFile, watchFile, type Stats } from 'node:fs'
+import { watchFile, type Stats } from 'node:fs'
 import { createServer } from 'node:http'
 import { resolve } from 'node:path'
 import { AllwriteError } from '../../core/errors.ts'
@@ -58,8 +58,8 @@ export async function runProxy(fields: Readonly<Record<string, unknown>>): Promi
       if (runtime !== undefined) await forwardCancel(runtime, pid, secret)
     },
   })
-  using _reloads = reloadOnChange(dir, proxy)
-  await using _cancels = await serveAdditionalCancels(dir, endpoints[0]!.port, proxy, printProgress)
+  reloadOnChange(dir, proxy)
+  await using _ = await serveAdditionalCancels(dir, endpoints[0]!.port, proxy, printProgress)
   await using http = typeof httpPort === 'number' ? await serveHttp(proxy, httpPort) : undefined
   for (const { name, port } of (await proxy.status()).endpoints)
     process.stderr.write(`· ${name} at ${listenHost}:${port}\n`)
@@ -69,7 +69,7 @@ export async function runProxy(fields: Readonly<Record<string, unknown>>): Promi
 }
 
 /** Reloads the access rules after SIGHUP, and when their files change. No supervisor tells an additional proxy of a change. */
-function reloadOnChange(dir: string, proxy: Proxy): Disposable {
+function reloadOnChange(dir: string, proxy: Proxy): void {
   const reload = (): void => {
     proxy.reload().catch((thrown: unknown) => process.stderr.write(`! ${AllwriteError.from(thrown).message}\n`))
   }
@@ -77,8 +77,7 @@ function reloadOnChange(dir: string, proxy: Proxy): Disposable {
   // An editor may briefly move the file away, and without pg_hba.conf every role could log in.
   const onChange = ({ size }: Stats): void => void (size > 0 && reload())
   process.on('SIGHUP', reload)
-  for (const path of [hba, aws]) watchFile(path, { interval: watchEveryMs }, onChange)
-  return { [Symbol.dispose]: () => [hba, aws].forEach((path) => unwatchFile(path)) }
+  for (const path of [hba, aws]) watchFile(path, { interval: watchEveryMs, persistent: false }, onChange)
 }
 
 /**

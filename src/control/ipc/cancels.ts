@@ -80,7 +80,7 @@ export async function serveAdditionalCancels(
   }
   let checking = check()
   await checking
-  const timer = setInterval(() => (checking = checking.then(check)), checkEveryMs)
+  const timer = setInterval(() => void (checking = checking.then(check)), checkEveryMs)
   return {
     async [Symbol.asyncDispose]() {
       clearInterval(timer)
