@@ -35,7 +35,7 @@ export interface RoleRecord {
   readonly canLogin: boolean
   /** True if rolvaliduntil has passed. */
   readonly expired: boolean
-  /** rolconnlimit, or -1 for no limit. The local server enforces it by counting its own backends. */
+  /** rolconnlimit, or -1 for no limit. */
   readonly connectionLimit: number
   readonly superuser: boolean
   /** The names of the roles that this role is a direct or indirect member of. */
@@ -45,10 +45,11 @@ export interface RoleRecord {
 /**
  * Returns the query that fetches a {@link RoleRecord} as one JSON column.
  * @param name the role name as an SQL parameter placeholder or a quoted literal
+ * @param more further fields, which may refer to the role as `a`
  */
-export const roleRecordSql = (name: string): string =>
-  `SELECT to_json(r)::text AS record FROM (
-     SELECT *, pg_catalog.to_regrole(pg_catalog.quote_ident(${name}))::int8 AS oid FROM allwrite.role_record(${name})) AS r`
+export const roleRecordSql = (name: string, ...more: string[]): string =>
+  `SELECT to_json(r)::text AS record FROM (SELECT ${['*', ...more].join(', ')} FROM (
+     SELECT *, pg_catalog.to_regrole(pg_catalog.quote_ident(${name}))::int8 AS oid FROM allwrite.role_record(${name})) AS a) AS r`
 
 /**
  * Parses the result of {@link roleRecordSql}. Returns undefined if the result is null or missing, which means that the

@@ -8,6 +8,7 @@ import type { Feature } from './feature.ts'
 import { activity } from './features/activity/index.ts'
 import { advisoryLocks } from './features/advisory-locks/index.ts'
 import { aws } from './features/aws/index.ts'
+import { backendTraces } from './features/backend-traces/index.ts'
 import { backtrack } from './features/backtrack/index.ts'
 import { bulkLoads } from './features/bulk-loads/index.ts'
 import { concurrentIndexes } from './features/concurrent-indexes/index.ts'
@@ -60,6 +61,7 @@ export const features: readonly Feature[] = [
   uniqueViolations,
   generatedValues,
   settingsView,
+  backendTraces,
   hotRows,
   verify,
 ]

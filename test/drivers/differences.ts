@@ -21,12 +21,6 @@ export const differences: readonly Difference[] = [
   {
     scenario: 'node-postgres',
     at: ['agent', 'pinned', 'endpoint'],
-    lines: /^address: /,
-    reason: 'An agent reaches its server by a Unix socket: inet_client_addr() is null there.',
-  },
-  {
-    scenario: 'node-postgres',
-    at: ['agent', 'pinned', 'endpoint'],
     lines: /^the pid is the one that the driver was told: /,
     reason:
       'The process id in BackendKeyData names session and node, so that a cancel request finds its way through the endpoint; pg_backend_pid() is that of the server process.',

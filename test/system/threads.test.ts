@@ -126,11 +126,14 @@ slowTest(
       const [client] = await connect(t, url, 1)
       // Only the write node has the locks.
       assert.equal((await client.query('SELECT FROM counter FOR UPDATE SKIP LOCKED')).rowCount, 0)
+      await client.end()
     }
-    await holder.query('ROLLBACK')
-    // Whichever node is the pinned writer, the other endpoint has a free connection to it.
-    for (const client of await connect(t, url, 2 * threads)) await client.query('SELECT 1')
+    await holder.query('ROLLBACK; ALTER ROLE limited CONNECTION LIMIT -1')
+    const clients = await connect(t, url, 2 * threads)
     const [pinned] = await connect(t, Object.assign(new URL(url), { port: new URL(cluster.pinnedUrl).port }).href, 1)
+    await holder.query('ALTER ROLE limited CONNECTION LIMIT 1')
+    // Whichever node is the pinned writer, the other endpoint has a free connection to it.
+    for (const client of clients) await client.query('SELECT 1')
     assert.equal(await valueOf(pinned, 'SELECT current_user'), 'limited')
   },
 )
@@ -140,9 +143,10 @@ slowTest(
   { skip },
   async (t) => {
     const [admin] = await connect(t, cluster.url, 1)
-    await admin.query(`CREATE ROLE busy LOGIN PASSWORD 'word' CONNECTION LIMIT 1; GRANT ALL ON counter TO busy`)
+    await admin.query(`CREATE ROLE busy LOGIN PASSWORD 'word'; GRANT ALL ON counter TO busy`)
     const url = Object.assign(new URL(cluster.url), { username: 'busy', password: 'word' }).href
     const [[holder], [waiter]] = [await connect(t, url, 1), await connect(t, url, 1)]
+    await admin.query('ALTER ROLE busy CONNECTION LIMIT 1')
     await holder.query('BEGIN; UPDATE counter SET n = -1')
     const waiting = valueOf(waiter, 'SELECT n FROM counter FOR UPDATE')
     for (let round = 0; round < 3; round++) {
@@ -155,11 +159,12 @@ slowTest(
   },
 )
 
-slowTest('busy clients share a CONNECTION LIMIT that is lower than the number of threads', { skip }, async (t) => {
+slowTest('open sessions share a CONNECTION LIMIT that is lowered below the number of threads', { skip }, async (t) => {
   const [admin] = await connect(t, cluster.url, 1)
-  await admin.query(`CREATE ROLE crowded LOGIN PASSWORD 'word' CONNECTION LIMIT 1`)
+  await admin.query(`CREATE ROLE crowded LOGIN PASSWORD 'word'`)
   const url = Object.assign(new URL(cluster.url), { username: 'crowded', password: 'word' }).href
   const clients = await connect(t, url, 2 * threads)
+  await admin.query('ALTER ROLE crowded CONNECTION LIMIT 1')
   const served = new Set<Client>()
   const work = async (client: Client) => {
     for (; served.size < clients.length; served.add(client)) await client.query('BEGIN; SELECT pg_sleep(0.05); COMMIT')

@@ -3,7 +3,7 @@
  * itself, with two exceptions:
  *
  * - The read-only guard overrides `default_transaction_read_only`, so a login looks that default up here.
- * - A pool gives a new client a connection that may be older than the defaults, so pools are notified of changes.
+ * - A pool's free connections are of no use to new clients once the defaults or connection limits have changed, so pools are notified.
  *
  * @module
  */
@@ -25,7 +25,8 @@ type ReadOnlyDefault = readonly [user: string, database: string, value: string]
 /** `read_only` is in PostgreSQL's order of precedence. */
 const defaultsSql = `SELECT
   md5(concat((SELECT array_agg(s::text ORDER BY s.setdatabase, s.setrole) FROM pg_db_role_setting s),
-             (SELECT array_agg(d.oid || d.datname ORDER BY d.oid) FROM pg_database d WHERE d.datallowconn))) AS digest,
+             (SELECT array_agg(r.oid ORDER BY r.oid) FROM pg_authid r WHERE r.rolconnlimit >= 0),
+             (SELECT array_agg(concat(d.oid, d.datname, d.datconnlimit >= 0) ORDER BY d.oid) FROM pg_database d WHERE d.datallowconn))) AS digest,
   (SELECT coalesce(json_agg(ARRAY[concat(r.rolname), concat(d.datname), split_part(c, '=', 2)] ORDER BY s.setrole = 0, s.setdatabase = 0), '[]')
      FROM pg_db_role_setting s LEFT JOIN pg_authid r ON r.oid = s.setrole LEFT JOIN pg_database d ON d.oid = s.setdatabase, unnest(s.setconfig) c
     WHERE split_part(c, '=', 1) = '${guardName}')::text AS read_only`

@@ -21,7 +21,7 @@ import type { BatchQueues } from './batching/queue.ts'
 const lengthMax = 1_023
 
 const poolSql =
-  /^(?:DISCARD SEQUENCES$|SELECT (?:allwrite\.open_connection\(|1 FROM \(SELECT\) AS allwrite_|pg_catalog\..{0,60} AS allwrite_))/
+  /^(?:DISCARD (?:SEQUENCES|PLANS)$|SELECT (?:allwrite\.open_connection\(|1 FROM \(SELECT\) AS allwrite_|pg_catalog\..{0,60} AS allwrite_))/
 const setSequenceValues = `SET ${sequenceValuesName} `
 
 /** Returns true for the statements that a pool sends before and after those of its client. */

@@ -16,14 +16,17 @@ import type { EndResult, Transaction, TransactionState } from './transaction/sta
 import type { Request } from './request.ts'
 
 export interface SessionHandle {
-  readonly options: Pick<SessionOptions, 'nodeApi' | 'user' | 'log' | 'journalSecret' | 'classify' | 'catalogFacts'>
+  readonly options: Pick<
+    SessionOptions,
+    'nodeApi' | 'user' | 'log' | 'journalSecret' | 'classify' | 'catalogFacts' | 'catalogState'
+  >
   readonly backendPid: number
   readonly state: TransactionState
   readonly work: Transaction
   readonly reservation: TableReservation
   readonly settings: Pick<SettingsCache, 'reported' | 'mayBeReplica'>
   readonly input: Pick<ClientInput, 'left'>
-  readonly out: Pick<BufferedOutput, 'push' | 'flush'>
+  readonly out: Pick<BufferedOutput, 'push' | 'flush' | 'report'>
   readonly channel: Pick<Channel, 'undefer'>
   readonly request: Pick<Request, 'hasDdl' | 'hasSkippedCommand' | 'lastTransaction' | 'onCancel' | 'waitsFor'>
   call(name: string, args: readonly string[]): Promise<RoundTripResult>

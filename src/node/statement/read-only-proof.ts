@@ -10,6 +10,7 @@
  *
  * @module
  */
+import { poolSelect } from '../../wire/pgwire/traces.ts'
 import type { CatalogFacts } from './contract.ts'
 import { isTree, list, names, text, tree } from '../parser/tree.ts'
 import type { Tree } from '../parser/tree.ts'
@@ -181,8 +182,11 @@ const poolFunctions: ReadonlySet<string> = new Set([
   'guard_clock',
 ])
 
+const ownPrefix = 'WITH own AS ('
+
 /** Returns true for the SQL with which the pool calls one of those functions. It reads only the session's own state. */
 export const isPoolQuery = (sql: string): boolean =>
+  sql.startsWith(poolSelect, sql.startsWith(ownPrefix) ? ownPrefix.length : 0) ||
   poolFunctions.has(/^(?:WITH own AS \()?SELECT (?:\* FROM )?allwrite\.(\w+)\(/.exec(sql)?.[1] ?? '')
 
 /** An unqualified name must be free of user functions: search_path may put any schema before pg_catalog. */

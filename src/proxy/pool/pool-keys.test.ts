@@ -14,7 +14,7 @@ const setUp = () => {
   })
   const login = (name: string, nowMs = 0, user = 'app') => {
     const startup = { user, database: 'shop', options: '', settings: [['application_name', name]] }
-    return keys.of(startup as unknown as StartupMessage, nowMs)
+    return keys.of(startup as unknown as StartupMessage, { digest: '', defaults: [], isLimited: false }, nowMs)
   }
   return { keys, login, inUse, closed }
 }

@@ -8,6 +8,8 @@ import { proxyTokenParameter } from '../../login/proxy-token.ts'
 import { SharedNumbers } from '../../threads/shared-numbers.ts'
 import type { StartupMessage } from '../../wire/pgwire/startup.ts'
 import type { Connections, PoolKey } from './connections/connections.ts'
+import type { LoginState } from './connections/login-check.ts'
+import { LoginDefaults } from './connections/login-defaults.ts'
 import { DeclinedQueries } from './routing/read-prediction.ts'
 import { alone, type Siblings } from './siblings.ts'
 import type { TrafficRegistry } from './traffic.ts'
@@ -44,8 +46,8 @@ type Parameters = PoolKey['parameters']
 const withoutName = (parameters: Parameters): Parameters => parameters.filter(([name]) => name !== 'application_name')
 
 /** Identifies a pool key in all threads. */
-export const textOfKey = ({ user, database, parameters }: Pick<PoolKey, 'user' | 'database' | 'parameters'>): string =>
-  JSON.stringify([user, database, parameters])
+export const textOfKey = (key: Pick<PoolKey, 'user' | 'database' | 'parameters' | 'login'>): string =>
+  JSON.stringify([key.user, key.database, key.parameters, key.login.digest])
 
 const learnedNames = ['codeChangesSessions', 'readsBlocksOnWriteNode', 'together'] as const
 
@@ -93,7 +95,11 @@ export class PoolKeys {
   }
 
   /** Returns the object shared by all clients with the same pool key. @throws AllwriteError unsupported */
-  of({ user, database, settings, options, replication }: StartupMessage, nowMs: number): AssignedKey {
+  of(
+    { user, database, settings, options, replication }: StartupMessage,
+    login: LoginState,
+    nowMs: number,
+  ): AssignedKey {
     if (replication !== undefined && replication !== 'false')
       throw new AllwriteError('unsupported', 'replication connections are not supported by the pool')
     const all = [...settings]
@@ -101,8 +107,8 @@ export class PoolKeys {
       .sort(([one], [other]) => (one < other ? -1 : one > other ? 1 : 0))
     if (options !== '') all.push(['options', options])
     const name = all.findLast(([one]) => one === 'application_name')?.[1] ?? ''
-    const named = textOfKey({ user, database, parameters: all })
-    const unnamed = textOfKey({ user, database, parameters: withoutName(all) })
+    const named = textOfKey({ user, database, login, parameters: all })
+    const unnamed = textOfKey({ user, database, login, parameters: withoutName(all) })
     const isShared = !this.#keys.has(named) && plainName.test(name) && !sideBySide.has(name) && this.#isFull(unnamed)
     let entry = this.#keys.get(isShared ? unnamed : named)
     if (entry === undefined) {
@@ -112,6 +118,8 @@ export class PoolKeys {
         user,
         database,
         parameters: isShared ? withoutName(all) : all,
+        login,
+        loginDefaults: new LoginDefaults(login.defaults),
         declined: new DeclinedQueries(),
         traffic: this.#options.traffics.of(user, database, nowMs),
       })
@@ -126,7 +134,7 @@ export class PoolKeys {
     return this.#keys.get(text)?.kind
   }
 
-  /** Gives future clients new connections. As in PostgreSQL, connected clients keep their defaults where possible. */
+  /** Gives future clients new connections. Connected clients keep theirs. */
   retireAll(): void {
     this.forget(() => true)
   }

@@ -4,10 +4,11 @@
  * @module
  */
 import type { Socket } from 'node:net'
+import { setTimeout as delay } from 'node:timers/promises'
 import { samplePool, type PoolActivity } from './activity.ts'
 import type { AwsConfig } from '../../aws/config.ts'
-import { AllwriteError, InvariantError } from '../../core/errors.ts'
-import type { RoleRecord } from '../../login/authenticate.ts'
+import { AllwriteError, assert, InvariantError } from '../../core/errors.ts'
+import { roleOf, type RoleRecord } from '../../login/authenticate.ts'
 import { ClosedError } from '../../login/byte-reader.ts'
 import { closeChannel, openChannel, readOpening, type Channel } from '../../login/login-channel.ts'
 import { TokenLogin } from '../../login/iam/token-login.ts'
@@ -17,7 +18,6 @@ import type { SharedThrottle } from '../../login/throttle.ts'
 import type { TlsSource } from '../../login/tls.ts'
 import { signProxyToken, proxyTokenParameter, type ProxyKeys } from '../../login/proxy-token.ts'
 import type { HbaRule } from '../../wire/hba/rules.ts'
-import type { ErrorFields } from '../../wire/pgwire/errors.ts'
 import {
   backendKeyData,
   negotiateProtocolVersion,
@@ -43,6 +43,18 @@ import { ConnectionLost, ServerConnection } from './connections/server-connectio
 import type { FailoverCounts, PoolLog, SessionContext } from './session/context.ts'
 import { abandonConnection } from './replay/abandon.ts'
 import { withinConnectionLimit } from './connections/connection-limit.ts'
+import {
+  admitProxiesSql,
+  checkLogin,
+  countClients,
+  databaseOf,
+  loginRecordSql,
+  type ConnectedClient,
+  type DatabaseRecord,
+  type LoginState,
+} from './connections/login-check.ts'
+import { defaultsLostError } from './connections/login-defaults.ts'
+import { firstStatementError } from './connections/responses.ts'
 import { PoolKeys, textOfKey, type AssignedKey } from './pool-keys.ts'
 import { routingDefaultsQuery } from './routing/router.ts'
 import { serveRequests } from './session/requests.ts'
@@ -54,7 +66,7 @@ import { SharedNumbers } from '../../threads/shared-numbers.ts'
 import { connectToNamedDatabases } from './connections/database-presence.ts'
 import { endSessions } from './drain.ts'
 import { jointControls } from './joint-controls.ts'
-import { alone, type Member, type Siblings } from './siblings.ts'
+import { alone, type LoginNames, type Member, type Siblings } from './siblings.ts'
 import { errorFrame, idleError, terminatedError } from './errors.ts'
 import { AdmissionControl, type AdmissionCounts } from './admission/control.ts'
 import { LockRecovery } from './replay/lock-recovery.ts'
@@ -78,6 +90,8 @@ export interface PoolOptions extends PoolConfig {
   readonly progress: CommitProgress
   /** The connections of all pools in this thread, which count against the same limits of a node. */
   readonly threadConnections?: Set<Connections>
+  /** The clients of all pools in this thread, which count against the same limits of a role or database. */
+  readonly threadClients?: Set<ConnectedClient>
   readonly tls?: TlsSource
   /** Passes on a cancel request whose key this endpoint does not know. */
   readonly forwardCancel?: (pid: number, secret: Buffer) => Promise<void>
@@ -128,6 +142,9 @@ const loginMsMax = 60_000
 const preAuthMax = 5_000
 /** The timeout for resolving the outcome of a lost connection's transactions, in ms. */
 const outcomeMsMax = 10_000
+/** How long a login waits for the proxies' CONNECT privilege, and the pause after a failure, in ms. */
+const grantMsMax = 5_000
+const grantRetryMs = 60_000
 /** The interval between checks for idle clients and conflicts, in ms. */
 const sweepMs = 1_000
 
@@ -157,7 +174,8 @@ class ThreadPool implements Pool {
   readonly #sessions = new Map<PooledSession, string>()
   readonly #sockets = new Set<Socket>()
   readonly #preAuthLimit: PreAuthLimit
-  readonly #admission: Admission
+  readonly #admission: Omit<Admission, 'lookupRole'>
+  readonly #threadClients: Set<ConnectedClient>
   /** Whether commits are counted per connection. A reader's transactions never write, so they need no count. */
   readonly #counts: boolean
   readonly #consoles = new Set<Console>()
@@ -165,6 +183,7 @@ class ThreadPool implements Pool {
   readonly #administration: Administration
   readonly #balance: Rebalancer
   readonly #sweep: NodeJS.Timeout
+  #nextGrantMs = 0
 
   readonly member: Member = {
     administer: (operation, args): unknown =>
@@ -177,17 +196,20 @@ class ThreadPool implements Pool {
     connectToNamed: (text, target, own) =>
       connectToNamedDatabases(text, target, own, this.#clientKinds(), this.#connections),
     makeRoom: (node) => this.#connections.makeRoom(node),
-    closeOneOf: (node, holder, login) =>
+    closeOneOf: (node, holder, login, sparesOwned = false) =>
       [...(this.#options.threadConnections ?? [this.#connections])].some((connections) =>
-        connections.closeOne(node, (kind) => holder === 'node' || kind[holder] === login[holder]),
+        connections.closeOne(
+          node,
+          (kind, { owner }) => (holder === 'node' || kind[holder] === login[holder]) && !(sparesOwned && owner),
+        ),
       ),
+    countClients: (roleOid, database) => countClients(this.#threadClients, roleOid, database),
     renewOneOf: (node, holder, name) => this.#connections.renewOne(node, (kind) => kind[holder] === name),
     loginDefaults: (key) => {
       const kind = this.#kinds.find(key)
       const parameters = kind && this.#parameters.get(kind)
-      return parameters && { parameters, defaults: kind.defaults }
+      return parameters && { parameters, defaults: kind.defaults, resetValues: kind.loginDefaults.resetValues }
     },
-    lookupRole: (name) => this.#controlConnectionOf(this.#options.database).lookupRole(name),
     lookup: (sql) => this.#controlConnectionOf(this.#options.database).lookup(sql),
     outcome: (database, id) => this.#controlConnectionOf(database).outcome(id, outcomeMsMax),
     forgetConnection: (database, id) => this.#controlConnectionOf(database).forget(id),
@@ -199,10 +221,10 @@ class ThreadPool implements Pool {
     this.#preAuthLimit = createPreAuthLimit(Math.ceil(preAuthMax / siblings.count))
     this.#options = options
     this.#config = options
+    this.#threadClients = options.threadClients ?? new Set()
     this.#settings = validatePoolSettings(options.settings ?? {})
     this.#counts = this.#settings.replay && options.routes.kind !== 'reader'
     this.#admission = {
-      lookupRole: async (name) => (await siblings.call('first', 'lookupRole', name))[0],
       rules: options.rules,
       throttle: options.throttle,
       now: () => performance.now(),
@@ -411,19 +433,66 @@ class ThreadPool implements Pool {
         hint: 'Connect with sslmode=require or stronger.',
       })
     await loadParser()
-    const admission = { ...this.#admission, tokenRequired: this.#config.requiresToken === true }
+    let record: string | null | undefined
+    const admission: Admission = {
+      ...this.#admission,
+      tokenRequired: this.#config.requiresToken === true,
+      lookupRole: async () =>
+        roleOf(([record] = await this.#siblings.call('first', 'lookup', loginRecordSql(startup)))[0]),
+    }
     const { keys, role } = await identifyClient(channel, startup, accepted.remoteAddress ?? '', false, admission)
     if (startup.database === adminName) {
       this.#openConsole(channel, startup, role)
       return
     }
     this.#administration.checkDatabaseEnabled(startup.database)
-    this.#credentials.loggedIn({ user: startup.user, oid: role?.oid ?? 0, keys })
-    const { kind, applicationName } = this.#kinds.of(startup, performance.now())
+    assert(role !== undefined, 'only an existing role is authenticated')
+    const login = await this.#checkLogin(channel, startup, role, databaseOf(record))
+    this.#credentials.loggedIn({ user: startup.user, oid: role.oid, keys })
+    const { kind, applicationName } = this.#kinds.of(startup, login, performance.now())
     this.#credentials.bind(kind)
+    const counting = login.isLimited ? this.#likelyTarget(kind) : undefined
+    if (counting) await this.#connections.countOn(counting, kind)
     const parameters = new Map(this.#parameters.get(kind) ?? (await this.#firstOf(kind, channel)))
     if (applicationName !== undefined) parameters.set('application_name', applicationName)
-    this.#begin(channel, startup.minor, { kind, applicationName }, parameters)
+    channel.reader.gone.throwIfAborted()
+    const session = this.#begin(channel, startup.minor, { kind, applicationName }, parameters)
+    if (counting) this.#connections.keepFor(session, counting, kind)
+  }
+
+  /** Counts the client from now on. @throws as {@link checkLogin} */
+  async #checkLogin(
+    { socket, reader }: Channel,
+    names: LoginNames,
+    role: RoleRecord,
+    database: DatabaseRecord | undefined,
+  ): Promise<LoginState> {
+    if (database?.admitsProxies === false) await this.#admitProxies(names.database)
+    reader.gone.throwIfAborted()
+    const client = { socket, roleOid: role.oid, database: names.database }
+    this.#threadClients.add(client)
+    socket.once('close', () => this.#threadClients.delete(client))
+    return checkLogin(names, role, database, () => this.#siblings.call('all', 'countClients', role.oid, names.database))
+  }
+
+  /** The login waits briefly, so that its client's own GRANT does not collide with this one. If it fails, a later login tries again. */
+  async #admitProxies(database: string): Promise<void> {
+    if (this.#options.routes.isSecondary || performance.now() < this.#nextGrantMs) return
+    const admitting = this.#siblings.call('first', 'lookup', admitProxiesSql(database)).catch((error: unknown) => {
+      this.#nextGrantMs = performance.now() + grantRetryMs
+      this.#options.log.info(
+        { database, error: String(error) },
+        'could not restore the CONNECT privilege of the proxies',
+      )
+    })
+    await Promise.race([admitting, delay(grantMsMax, undefined, { ref: false })])
+  }
+
+  /** Returns the node on which a client's first transaction will run under the default routing. */
+  #likelyTarget({ database }: PoolKey): Target | undefined {
+    const { routes } = this.#options
+    const node = routes.hasWriteNodes && this.#settings.routing === 'database' ? routes.writeNode(database) : undefined
+    return node === undefined ? routes.pick(new Set()) : routes.at(node, true)
   }
 
   #openConsole(channel: Channel, startup: StartupMessage, role: RoleRecord | undefined): void {
@@ -454,6 +523,7 @@ class ThreadPool implements Pool {
     if (known) {
       channel.reader.gone.throwIfAborted()
       if (known.defaults) kind.defaults ??= known.defaults
+      kind.loginDefaults.resetValues ??= known.resetValues
       this.#parameters.set(kind, known.parameters)
       return known.parameters
     }
@@ -471,7 +541,12 @@ class ThreadPool implements Pool {
     return parameters
   }
 
-  #begin(channel: Channel, minor: number, assigned: AssignedKey, parameters: ReadonlyMap<string, string>): void {
+  #begin(
+    channel: Channel,
+    minor: number,
+    assigned: AssignedKey,
+    parameters: ReadonlyMap<string, string>,
+  ): PooledSession {
     const { socket } = channel
     const key = this.#cancels.open(minor, () => session.cancel())
     socket.write(greeting(parameters, key))
@@ -491,6 +566,7 @@ class ThreadPool implements Pool {
       this.#sessions.delete(session)
       this.#cancels.close(key)
     })
+    return session
   }
 
   #controlConnectionOf(database: string): ControlConnection {
@@ -516,14 +592,38 @@ class ThreadPool implements Pool {
     for (const kind of this.#clientKinds()) if (kind.user === user) this.#connections.closeFree(kind)
   }
 
+  /** Opens a connection that has the defaults of the pool key's login. */
   async #connect(target: Target, kind: PoolKey): Promise<ServerConnection> {
+    const { options } = kind.loginDefaults
+    const connection = await this.#open(target, kind, options).catch((thrown: unknown) => {
+      const isOfOptions = options !== '' && thrown instanceof AllwriteError && /^(?:22|42|55P02)/.test(thrown.sqlState)
+      throw isOfOptions ? defaultsLostError(thrown.message) : thrown
+    })
+    try {
+      const result = connection.acceptsPlacement ? await kind.loginDefaults.check(connection, options) : 'equal'
+      if (result === 'adopted') this.#kinds.forget((one) => one === kind)
+      if (result !== 'outdated') return await this.#initialize(connection, kind)
+    } catch (thrown) {
+      connection.destroy()
+      if (thrown instanceof ConnectionLost)
+        throw new AllwriteError('unavailable', 'the connection was lost immediately after it was opened', {
+          cause: thrown,
+        })
+      throw thrown
+    }
+    connection.destroy()
+    return this.#connect(target, kind)
+  }
+
+  /** @param options start-up options that precede the client's own */
+  async #open(target: Target, kind: PoolKey, options: string): Promise<ServerConnection> {
     const { keys: proxy } = this.#options
     const id = this.#counts ? newConnectionId(target.node) : undefined
     const { user, database } = kind
     const parameters = [
       ['user', user],
       ['database', database],
-      ...kind.parameters,
+      ...withOptions(kind.parameters, options),
       ['allwrite.connection', id ?? ''],
       [proxyTokenParameter, signProxyToken(proxy.vouchKey(), { user, database, connection: id ?? '' }, Date.now())],
     ] as const
@@ -549,26 +649,21 @@ class ThreadPool implements Pool {
     connection.onceClosed(() => {
       if (id !== undefined) this.#siblings.notify('first', 'forgetConnection', database, id)
     })
-    try {
-      for (const sql of this.#firstStatements(connection)) {
-        const { error } = await connection.runInternal(sql)
-        if (error) throw firstStatementError(error)
-      }
-      if (this.#settings.InitQuery !== '') await recordInitialSettings(connection, this.#settings.InitQuery)
-      if (kind.defaults === undefined && connection.acceptsPlacement && this.#options.routes.kind === 'cluster') {
-        const { error, rows } = await connection.runInternal(routingDefaultsQuery)
-        if (error) throw firstStatementError(error)
-        kind.defaults = { routing: rows[0]?.[0] ?? '', isolation: rows[0]?.[1] ?? '', reads: rows[0]?.[2] ?? '' }
-      }
-      return connection
-    } catch (thrown) {
-      connection.destroy()
-      if (thrown instanceof ConnectionLost)
-        throw new AllwriteError('unavailable', 'the connection was lost immediately after it was opened', {
-          cause: thrown,
-        })
-      throw thrown
+    return connection
+  }
+
+  async #initialize(connection: ServerConnection, kind: PoolKey): Promise<ServerConnection> {
+    for (const sql of this.#firstStatements(connection)) {
+      const { error } = await connection.runInternal(sql)
+      if (error) throw firstStatementError(error)
     }
+    if (this.#settings.InitQuery !== '') await recordInitialSettings(connection, this.#settings.InitQuery)
+    if (kind.defaults === undefined && connection.acceptsPlacement && this.#options.routes.kind === 'cluster') {
+      const { error, rows } = await connection.runInternal(routingDefaultsQuery)
+      if (error) throw firstStatementError(error)
+      kind.defaults = { routing: rows[0]?.[0] ?? '', isolation: rows[0]?.[1] ?? '', reads: rows[0]?.[2] ?? '' }
+    }
+    return connection
   }
 
   /**
@@ -592,6 +687,12 @@ class ThreadPool implements Pool {
   }
 }
 
+function withOptions(parameters: PoolKey['parameters'], options: string): PoolKey['parameters'] {
+  if (options === '') return parameters
+  const own = parameters.find(([name]) => name === 'options')?.[1] ?? ''
+  return [...parameters.filter(([name]) => name !== 'options'), ['options', `${options} ${own}`]]
+}
+
 /** Builds the messages that a client receives after authentication. */
 const greeting = (parameters: ReadonlyMap<string, string>, key: CancelKey): Buffer =>
   Buffer.concat([
@@ -599,7 +700,3 @@ const greeting = (parameters: ReadonlyMap<string, string>, key: CancelKey): Buff
     backendKeyData(key.pid, key.secret),
     readyForQueryIdle(),
   ])
-
-/** A conflict or a node shutdown is reported as `unavailable`, because a retry may succeed. */
-const firstStatementError = ({ sqlState, message }: ErrorFields): AllwriteError =>
-  new AllwriteError(/^(?:40|57P0)/.test(sqlState) ? 'unavailable' : 'postgres', message, { sqlState })

@@ -4,7 +4,6 @@
  *
  * @module
  */
-import type { RoleRecord } from '../../login/authenticate.ts'
 import type { ThreadPlace } from '../../threads/group.ts'
 import type { RoleKeys } from './credentials.ts'
 import type { Controls } from '../admin/index.ts'
@@ -15,10 +14,17 @@ export interface LoginNames {
   readonly database: string
 }
 
+export interface ClientCounts {
+  readonly ofRole: number
+  readonly ofDatabase: number
+}
+
 export type LimitHolder = keyof LoginNames | 'node'
 
 export interface LoginFacts {
   readonly parameters: ReadonlyMap<string, string>
+  /** See connections/login-defaults.ts. */
+  readonly resetValues: ReadonlyMap<string, string> | undefined
   readonly defaults: { readonly routing: string; readonly reads: string; readonly isolation: string } | undefined
 }
 
@@ -36,14 +42,18 @@ export interface Member {
   connectToNamed(text: string, target: Target, own: string): Promise<void>
   /** Closes the free connections to a node that keep another thread from having one. */
   makeRoom(node: number): void
-  /** Closes a free connection to a node that counts against the same limit as a login, if there is one. */
-  closeOneOf(node: number, holder: LimitHolder, login: LoginNames): boolean
+  /**
+   * Closes a free connection to a node that counts against the same limit as a login, if there is one.
+   * @param sparesOwned true if a connection that is kept for a client must stay
+   */
+  closeOneOf(node: number, holder: LimitHolder, login: LoginNames, sparesOwned?: boolean): boolean
+  /** Counts the thread's clients on all endpoints. */
+  countClients(roleOid: number, database: string): ClientCounts
   /** Closes a busy connection of a role or database when its transaction ends. */
   renewOneOf(node: number, holder: keyof LoginNames, name: string): void
   /** Returns what a login with this pool key has found out from a server. */
   loginDefaults(key: string): LoginFacts | undefined
   // Only the first thread has control connections.
-  lookupRole(name: string): Promise<RoleRecord | undefined>
   lookup(sql: string): Promise<string | null | undefined>
   outcome(database: string, connection: string): Promise<number | undefined>
   forgetConnection(database: string, connection: string): void

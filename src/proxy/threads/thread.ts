@@ -58,6 +58,7 @@ async function openPools(link: Link, { pooling, progress }: ThreadOptions): Prom
       throttle: remoteThrottle(link.remote(names.throttle)),
       progress: new CommitProgress(progress),
       threadConnections: new Set(),
+      threadClients: new Set(),
       ...(tls && {
         tls: await openTlsSource(tls, ({ message }) => log(`TLS files could not be reloaded: ${message}`)),
       }),

@@ -20,7 +20,7 @@ const replayMarkName = 'allwrite.accepts_replay_mark'
 /** The parameters that an agent adds to a pool's login. */
 export const agentGreeting = (position: number): [string, string][] => [
   [positionName, String(position)],
-  [addressName, 'on'],
+  [addressName, 'with server'],
   [replayMarkName, 'on'],
   [placementName, 'reports'],
 ]
@@ -32,16 +32,20 @@ export interface AgentGreeting {
   readonly acceptsPlacement: boolean
   /** True if it also accepts claims, pins and {@link useReportsMessage}. */
   readonly isCurrent: boolean
+  /** True if it also knows traces.ts, and accepts the server's address with the client's (client-address.ts). */
+  readonly reportsTraces: boolean
 }
 
 /** Removes the agent's own parameters from those of a login. */
 export function takeAgentGreeting(parameters: Map<string, string>): AgentGreeting {
   const [position, placement] = [parameters.get(positionName), parameters.get(placementName)]
+  const reportsTraces = parameters.get(addressName) === 'with server'
   for (const [name] of agentGreeting(0)) parameters.delete(name)
   return {
     position: position === undefined ? undefined : Number(position),
     acceptsPlacement: placement !== undefined,
     isCurrent: placement === 'reports',
+    reportsTraces,
   }
 }
 

@@ -1,6 +1,6 @@
 /** Extends pg_stat_activity, pg_locks, pg_blocking_pids() and the signalling functions to the sessions of all nodes (cluster-activity.ts), and samples the load. */
 import { proxyRole } from '../../../login/proxy-token.ts'
-import { pidsPerMachine, sqlFile, upcallSqlState, type Feature } from '../../feature-api.ts'
+import { moveBuiltinSql, pidsPerMachine, sqlFile, upcallSqlState, type Feature } from '../../feature-api.ts'
 import { connectOnDemand, createClusterActivity } from './cluster-activity.ts'
 import { startLoadSampler } from './load-sampler.ts'
 import { executeRequest } from './requests.ts'
@@ -15,6 +15,8 @@ export const activity: Feature = {
     sqlFile('features/activity/views.sql', { pidsPerMachine }),
     sqlFile('features/activity/signals.sql', { proxyRole }),
     sqlFile('features/activity/global-database.sql'),
+    ...['client_addr', 'client_port', 'server_addr', 'server_port'].map((name) => moveBuiltinSql(`inet_${name}`, '')),
+    sqlFile('features/activity/client-connection.sql'),
   ].join(''),
   start(node) {
     const serverQuery = connectOnDemand(node)
@@ -30,10 +32,11 @@ export const activity: Feature = {
           upcalls: ({ pid }) => [
             createActivityUpcalls({
               dir,
-              execute: async (request) =>
-                request.about === 'global database'
-                  ? { result: await node.readGlobalDatabase() }
-                  : executeRequest(cluster, database, request),
+              execute: async (request, id) => {
+                if (request.about === 'global database') return { result: await node.readGlobalDatabase() }
+                if (request.about !== 'connection') return executeRequest(cluster, database, request)
+                return { id, connection: (await node.clients.get(pid)?.describe())?.address ?? null }
+              },
               onWaiting: (waiting) => void (waiting ? cluster.readers.add(pid) : cluster.readers.delete(pid)),
               onUnanswered(error) {
                 node.log.warn({ err: error }, 'could not write the rows of a monitoring view; cancelling its reader')

@@ -8,7 +8,7 @@
  */
 import { mkdirSync, rmSync } from 'node:fs'
 import { rm, writeFile } from 'node:fs/promises'
-import { dirname, join } from 'node:path'
+import { basename, dirname, join } from 'node:path'
 import { AllwriteError } from '../../../core/errors.ts'
 import { ensureOwned, serverIdentity } from '../../../postgres/index.ts'
 import { replaceFile } from '../../../wire/durable-file.ts'
@@ -31,7 +31,8 @@ export const createResponseDir = (socketPath: string): string => {
 
 export interface UpcallOptions {
   readonly dir: string
-  readonly execute: (request: ActivityRequest) => Promise<unknown>
+  /** @param id the name of the response */
+  readonly execute: (request: ActivityRequest, id: string) => Promise<unknown>
   /** Reports whether the backend is waiting for a response. */
   readonly onWaiting: (waiting: boolean) => void
   /** Called if no response can be written. The backend then waits until it is cancelled. */
@@ -63,7 +64,7 @@ export const createActivityUpcalls = ({ dir, execute, onWaiting, onUnanswered }:
   const respond = async (path: string, request: string): Promise<void> => {
     let response: unknown
     try {
-      response = await execute(JSON.parse(Buffer.from(request, 'hex').toString()) as ActivityRequest)
+      response = await execute(JSON.parse(Buffer.from(request, 'hex').toString()) as ActivityRequest, basename(path))
     } catch (error) {
       response = { failure: AllwriteError.from(error).message }
     }

@@ -6,6 +6,7 @@
  *
  * @module
  */
+import { tracesReport } from '../../../wire/pgwire/traces.ts'
 import type { WriteStatement } from '../../statement/contract.ts'
 import { reportSequenceValues, type ReportingSession } from '../protocol/pool-reports.ts'
 import type { Transaction } from './state.ts'
@@ -33,6 +34,7 @@ export class ProvenCode {
     work.catalogState ??= options.catalogState()
     this.isUsed ||= provenCode === true || (tag === 'INSERT' && this.#core.pooled !== undefined)
     if (!provenCode) return
+    this.#core.out.report(tracesReport({ catalogVersion: options.catalogState() }))
     work.provenCode = true
     work.code = true
     if (this.mayBeShadowed) this.revoke()

@@ -9,7 +9,7 @@ import { AllwriteError } from '../../../core/errors.ts'
 import type { LimitHolder, LoginNames, Siblings } from '../siblings.ts'
 
 /** The delays between the attempts, in ms. A closed connection counts until its backend has exited. */
-const delaysMs = [10, 50, 250, 1_000]
+export const delaysMs = [10, 50, 250, 1_000]
 
 /** Returns whose limit has made a login fail. Only the message tells, so a translated one counts as the node's. */
 export const limitHolderOf = (thrown: unknown): LimitHolder | undefined => {

@@ -1,13 +1,13 @@
 /**
  * Tracks the pool's server connections on all nodes: which are open, which are free, and which clients are waiting.
  *
- * Clients share connections only if they have the same pool key: role, database and start-up parameters. A connection's
+ * Clients share connections only if they have the same pool key: role, database, start-up parameters and login state. A connection's
  * defaults are therefore those of its client, also after RESET and DISCARD, and only later changes need to follow the
  * session.
  *
  * Contract
  * 1. The number of connections per node is bounded, and waiters are served in order (node-connections.ts).
- * 2. A released connection is closed unless it is clean.
+ * 2. A released connection is closed unless it is clean. It ends with its client unless the pool can remove all of that client's traces.
  * 3. While a database is paused, none of its connections is lent, and released ones are closed.
  * 4. A request that is assigned to a node waits for that node. It never runs on another one.
  *
@@ -16,11 +16,14 @@
  *
  * @module
  */
+import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../../core/errors.ts'
 import { ClosedError } from '../../../login/byte-reader.ts'
 import type { EndpointRoutes, Target } from '../../contract.ts'
 import { noMembersResponse } from '../../rejections.ts'
-import { limitHolderOf } from './connection-limit.ts'
+import { delaysMs, limitHolderOf } from './connection-limit.ts'
+import type { LoginState } from './login-check.ts'
+import type { LoginDefaults } from './login-defaults.ts'
 import { NodeConnections, OpenFailure, waitWithTimeout } from './node-connections.ts'
 import type { Borrower, ServerConnection } from './server-connection.ts'
 import { connectionsMax, idleConnectionsMax, keepsBackends, type PoolSettings } from '../settings.ts'
@@ -35,6 +38,8 @@ export interface PoolKey {
   readonly database: string
   /** The client's start-up parameters. */
   readonly parameters: readonly (readonly [name: string, value: string])[]
+  readonly login: LoginState
+  readonly loginDefaults: LoginDefaults
   /** Opaque code has changed the session of one of its clients before (ADR 28). */
   codeChangesSessions: boolean
   /**
@@ -47,6 +52,8 @@ export interface PoolKey {
   readonly declined: DeclinedQueries
   /** Set once a READ ONLY transaction has had to move after its start. From then on, they all run on the write node. */
   readsBlocksOnWriteNode?: boolean
+  /** Set once a function has been found whose variables may depend on `search_path` (session/compiled-functions.ts). */
+  functionsDependOnPath?: boolean
   /** Counters shared by all pool keys with this role and database. */
   readonly traffic: Traffic
 }
@@ -113,6 +120,8 @@ const crowdedUsage = 0.8
 /** From this share, the pool closes connections that have been free for {@link unusedMs}. */
 const criticalUsage = 0.9
 const unusedMs = 1_000
+/** If two clients of a pool key use up a backend within this many ms, the pool opens the next ones ahead. */
+const churnMs = 1_000
 
 export class Connections {
   readonly #options: ConnectionsOptions
@@ -127,6 +136,8 @@ export class Connections {
   /** Called when a connection has closed or failed to open. */
   readonly #watchers = new Set<() => void>()
   readonly #nextTurnMs = new WeakMap<PoolKey, number>()
+  /** When a connection of the pool key last ended with its client. */
+  readonly #usedUpAtMs = new WeakMap<PoolKey, number>()
   #stopListening: () => void
   #stopReports: () => void
   #closed = false
@@ -261,12 +272,48 @@ export class Connections {
     if (isUnused) this.#node(connection.target.node).closeOne((_, one) => one === connection)
   }
 
-  /** See {@link NodeConnections.disown}. */
-  disown(owner: Borrower): void {
+  /** Releases the connections of a session that has ended. Under a CONNECTION LIMIT, they would count as clients. */
+  disown(owner: Borrower & { readonly kind: PoolKey }): void {
+    const { kind } = owner
+    const { isLimited } = kind.login
     for (const node of this.#nodes.values()) {
-      node.closeOne((_, one) => one.owner === owner && one.backend.hasUsedTemp)
-      node.disown(owner)
+      const [closed] = node.disown(owner, ({ backend }) => backend.isReusable && !isLimited)
+      if (closed === undefined || isLimited) continue
+      const isChurning = performance.now() - (this.#usedUpAtMs.get(kind) ?? -Infinity) < churnMs
+      this.#usedUpAtMs.set(kind, performance.now())
+      const target = isChurning && !closed.isLeaving && this.#options.routes.at(closed.target.node)
+      if (target && !this.#options.routes.paused && !this.#holds(kind)) void node.addSpares(target, kind)
     }
+  }
+
+  /**
+   * Opens a backend for a login under a CONNECTION LIMIT. The server then counts this client together with those of other
+   * proxies and of its node port.
+   * @throws AllwriteError 53300 if the limit is reached
+   */
+  async countOn(target: Target, kind: PoolKey): Promise<void> {
+    if (this.#options.routes.paused || this.#holds(kind)) return
+    const node = this.#node(target.node)
+    for (const ms of [...delaysMs, undefined]) {
+      const { thrown } = (await node.add(target, kind)) ?? {}
+      const holder = limitHolderOf(thrown)
+      if (holder === undefined || holder === 'node') return
+      // The agent's own connections count against a database's limit, so the pool's count of its clients is the better one.
+      if (holder === 'database' && node.serves(kind)) return
+      if (ms === undefined) throw (thrown as AllwriteError).cause
+      const { user, database } = kind
+      await this.#siblings.call('all', 'closeOneOf', target.node, holder, { user, database }, true)
+      await delay(ms)
+    }
+  }
+
+  /** Keeps the connection that {@link countOn} has opened for the session. */
+  keepFor(owner: Borrower, target: Target, kind: PoolKey): void {
+    const connection = this.#node(target.node).take(target, kind, owner)
+    if (connection === undefined) return
+    connection.lendTo(owner)
+    connection.flush()
+    this.release(connection)
   }
 
   /** Asks for a share of a limit that busy connections of other threads or pool keys have used up. */
@@ -338,7 +385,7 @@ export class Connections {
   }
 
   /** See {@link NodeConnections.closeOne}. */
-  closeOne(node: number, concerns: (kind: PoolKey) => boolean): boolean {
+  closeOne(node: number, concerns: (kind: PoolKey, connection: ServerConnection) => boolean): boolean {
     return this.#nodes.get(node)?.closeOne(concerns) ?? false
   }
 
@@ -446,6 +493,7 @@ export class Connections {
         max: () => connectionsMax(settings),
         keeps: () => keepsBackends(settings),
         isCrowded: () => routes.usage(number) >= crowdedUsage || this.#options.hasQueue?.(number) === true,
+        suits,
         freeMax: () => idleConnectionsMax(settings),
       })
       this.#nodes.set(number, node)
@@ -488,6 +536,11 @@ export class Connections {
       return () => this.#homeless.delete(wake)
     })
   }
+}
+
+function suits({ backend }: ServerConnection, owner: object | undefined, kind: PoolKey): boolean {
+  const { state } = (owner ?? {}) as Partial<Borrower>
+  return backend.hasOnlyMarksOf(state) && (kind.functionsDependOnPath !== true || backend.hasOnlyPathsOf(state))
 }
 
 const isOf = (kind: PoolKey, database: string | undefined): boolean =>

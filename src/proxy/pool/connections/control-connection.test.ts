@@ -4,6 +4,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { errorResponse } from '../../../wire/pgwire/errors.ts'
 import { fakeCluster, fakePool } from '../testing/fake-node.ts'
 import { until } from '../testing/helpers.ts'
+import { roleOf, roleRecordSql } from '../../../login/authenticate.ts'
 import { ControlConnection } from './control-connection.ts'
 
 test(
@@ -89,5 +90,5 @@ test('if the lookup for a login fails on one node, another node answers it', asy
   fakes.node(1).ownScript = (text) =>
     text.startsWith('SELECT') ? errorResponse({ severity: 'ERROR', sqlState: 'XX000', message: 'broken' }) : undefined
   const control = new ControlConnection({ routes: fakes.routes, ...fakePool() })
-  equal((await control.lookupRole('app').finally(() => control.close()))?.canLogin, true)
+  equal(roleOf(await control.lookup(roleRecordSql("'app'")).finally(() => control.close()))?.canLogin, true)
 })

@@ -7,8 +7,6 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../../core/errors.ts'
-import { quoteString } from '../../../core/quote.ts'
-import { roleOf, roleRecordSql, type RoleRecord } from '../../../login/authenticate.ts'
 import type { EndpointRoutes, Target } from '../../contract.ts'
 import { proxyRole, signProxyToken, proxyTokenParameter, type ProxyKeys } from '../../../login/proxy-token.ts'
 import { loginToNode } from '../../../login/node-login.ts'
@@ -102,11 +100,6 @@ export class ControlConnection {
   /** True if there is no connection and no running or scheduled query. */
   get idle(): boolean {
     return this.#links.length === 0 && this.#asking === 0 && this.#forgetting === undefined
-  }
-
-  /** @throws AllwriteError unavailable */
-  async lookupRole(name: string): Promise<RoleRecord | undefined> {
-    return roleOf(await this.lookup(roleRecordSql(quoteString(name))))
   }
 
   /**
@@ -257,6 +250,7 @@ export class ControlConnection {
       ['database', database],
       ['application_name', 'allwrite pool'],
       ['client_encoding', 'UTF8'],
+      ['search_path', 'pg_catalog, pg_temp'],
       [proxyTokenParameter, signProxyToken(keys.vouchKey(), { user: proxyRole, database, connection: '' }, Date.now())],
     ] as const
     try {

@@ -2,12 +2,12 @@
  * Tracks the pool's connections to one node (open, free and being opened), and the clients waiting for one.
  *
  * Contract
- * 1. The number of connections, including those being opened, exceeds the limit only for a moving session.
+ * 1. The number of connections, including those being opened, exceeds the limit only for a moving session or a login that the server must count.
  *    To make room for another connection,
  *    open or free, the one that has been free longest is closed.
  * 2. A free connection is kept for its _owner_, the session that used it last. Other sessions get it only under pressure: at a
  *    connection limit, after a failover, or if new connections take too long. Waiters with the same pool key are served in
- *    arrival order.
+ *    arrival order. A session never gets a connection that does not suit it, which is replaced if necessary.
  * 3. Connections are opened one at a time, or two if the first is slow. When a node fails, many clients arrive on the
  *    others at once. A busy connection is released within one transaction's time. A new one is a PostgreSQL process
  *    with cold caches, and processes that start together slow down each other and the running transactions.
@@ -66,6 +66,8 @@ export interface NodeConnectionsOptions<Connection, PoolKey> {
   readonly keeps?: () => boolean
   /** Returns true if the node itself is close to its limit. */
   readonly isCrowded?: () => boolean
+  /** Returns false if the session must not use the connection. @default true */
+  readonly suits?: (connection: Connection, owner: object | undefined, kind: PoolKey) => boolean
   /** By default, no other thread shares the limits. */
   readonly quota?: Quota
   /** @default {@link slowMsDefault} */
@@ -80,6 +82,8 @@ const slowMsDefault = 500
 const slotPollMs = 10
 /** How long a session waits for a connection of its own, and how long sessions share after a sign of pressure, in ms. */
 const pressureMs = 1_000
+/** The number of connections per pool key that are opened ahead for clients that keep using them up. */
+const sparesMax = 2
 
 export class NodeConnections<Connection extends Lendable, PoolKey> {
   readonly #options: NodeConnectionsOptions<Connection, PoolKey>
@@ -146,14 +150,36 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   /** Takes a free connection: the owner's, or one that has no owner, or under pressure another session's. */
   take(target: Target, kind: PoolKey, owner?: object): Connection | undefined {
     const free = this.#free.get(kind) ?? []
-    let connection = free.findLast((one) => one.owner === owner) ?? free.findLast((one) => one.owner === undefined)
+    let connection =
+      free.findLast((one) => one.owner === owner) ??
+      free.findLast((one) => one.owner === undefined && this.#suits(one, owner))
     const isShared = connection === undefined
     if (isShared && (this.#isAtLimit || performance.now() < this.#sharesUntilMs))
-      connection = free.find((one) => !this.#kept.has(one))
+      connection = free.find((one) => !this.#kept.has(one) && this.#suits(one, owner))
     if (connection === undefined) return undefined
     this.#removeFree(connection, kind)
     if (isShared && !this.#isAtLimit) this.#relieve(target, kind)
     return connection
+  }
+
+  #suits(connection: Connection, owner: object | undefined): boolean {
+    return this.#options.suits?.(connection, owner, this.#kinds.get(connection) as PoolKey) !== false
+  }
+
+  /** Opens connections in the background for the next clients of a pool key, unless the node is short of them. */
+  async addSpares(target: Target, kind: PoolKey): Promise<void> {
+    const spares = (): number => this.#free.get(kind)?.filter((one) => one.owner === undefined).length ?? 0
+    for (let round = 0; round < sparesMax && spares() < sparesMax; round++) {
+      if (!this.#mayOpen || this.#isAtLimit || !this.#quota.reserve(this.#options.max())) return
+      if ((await this.#openFor({ target, kind }, () => true)) !== true) return
+    }
+  }
+
+  /** Opens another connection, which is closed again if the pool is full. If the node refuses it, closes no other one and returns the failure. */
+  async add(target: Target, kind: PoolKey): Promise<OpenFailure | undefined> {
+    this.#quota.reserve(Infinity)
+    const result = await this.#openFor({ target, kind }, () => true)
+    return result instanceof OpenFailure ? result : undefined
   }
 
   /** Opens another connection in the background. Sessions keep sharing until each has its own. */
@@ -178,13 +204,17 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     }
   }
 
-  /** Makes the connections of a session that has ended available to others. */
-  disown(owner: object): void {
+  /** Makes the connections of a session that has ended available to others, or closes them. Returns those that it closes. */
+  disown(owner: object, isReusable: (connection: Connection, kind: PoolKey) => boolean = () => true): Connection[] {
+    const closed: Connection[] = []
     for (const [connection, kind] of this.#kinds) {
       if (connection.owner !== owner) continue
       connection.owner = undefined
-      if (this.#removeFree(connection, kind)) this.putBack(connection)
+      if (!isReusable(connection, kind)) closed.push(connection)
+      else if (this.#removeFree(connection, kind)) this.putBack(connection)
     }
+    for (const connection of closed) this.retire(connection)
+    return closed
   }
 
   /** True if another connection can be opened. */
@@ -199,7 +229,7 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   async prepare(target: Target, kind: PoolKey): Promise<boolean> {
     if ((this.#free.get(kind)?.length ?? 0) > 0) return true
     if (this.#isFull) return this.serves(kind)
-    return this.#mayOpen && this.#quota.reserve(this.#options.max()) && (await this.#openFor({ target, kind }))
+    return this.#mayOpen && this.#quota.reserve(this.#options.max()) && (await this.#openFor({ target, kind })) === true
   }
 
   /** Waits for a connection. Resolves with undefined if none is available within `ms`. */
@@ -233,6 +263,10 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     }
     const isExcess = this.#owesSlot || this.#quota.open > this.#options.max()
     if (isExcess && this.#waiters[0]?.isMoving !== true) return this.#drop(connection)
+    if (this.#mustReplace(connection, kind)) {
+      this.#drop(connection)
+      return this.#grow()
+    }
     const free = this.#free.get(kind)
     if (free) free.push(connection)
     else this.#free.set(kind, [connection])
@@ -250,6 +284,13 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     this.#surplus.add(connection)
     this.#quota.countSurplus(1)
     if (this.#closeSurplus(Math.ceil)) this.#quota.askForRoom()
+  }
+
+  /** Returns true if the first waiter needs the connection's slot. Later waiters would otherwise keep overtaking it. */
+  #mustReplace(connection: Connection, kind: PoolKey): boolean {
+    const [first] = this.#waiters
+    if (first?.kind !== kind || !this.#mayOpen || this.#suits(connection, first.owner)) return false
+    return this.#isFull || performance.now() < this.#refusedUntilMs
   }
 
   /** Closes the free connections that keep another thread from having one. */
@@ -373,8 +414,11 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     return true
   }
 
-  /** Opens a connection in a slot that has been taken. Returns false if that failed or the connection is no longer needed. */
-  async #openFor({ target, kind }: Pick<Waiter<Connection, PoolKey>, 'target' | 'kind'>): Promise<boolean> {
+  /** Opens a connection in a slot that has been taken. Returns false if it was lost or is no longer needed. */
+  async #openFor(
+    { target, kind }: Pick<Waiter<Connection, PoolKey>, 'target' | 'kind'>,
+    canShare = (): boolean => this.#refused(kind),
+  ): Promise<boolean | OpenFailure> {
     const generation = this.#generation
     this.#opening.push(kind)
     let isSlow = false
@@ -387,7 +431,7 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     let connection: Connection | undefined
     let failure: OpenFailure | undefined
     try {
-      connection = await this.#options.open(target, kind, () => this.#refused(kind))
+      connection = await this.#options.open(target, kind, canShare)
     } catch (thrown) {
       failure = new OpenFailure(thrown)
     }
@@ -405,7 +449,7 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     this.#serveWaiters()
     this.#grow()
     this.#options.changed()
-    return isOpen
+    return failure ?? isOpen
   }
 
   /** Shares the open connections, because a new one was refused. Returns true if no session with the pool key is still waiting. */

@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { AllwriteError } from '../../../core/errors.ts'
 import { createHash } from 'node:crypto'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { backendCollectedMax, backendRules, backendType, type FrameRules } from '../../../wire/pgwire/frames.ts'
@@ -144,3 +145,7 @@ export function framesOf(answer: Buffer): Frame[] {
   }
   return frames
 }
+
+/** Converts the error of a new connection's own statement. A conflict or a node shutdown is reported as `unavailable`, because a retry may succeed. */
+export const firstStatementError = ({ sqlState, message }: ErrorFields): AllwriteError =>
+  new AllwriteError(/^(?:40|57P0)/.test(sqlState) ? 'unavailable' : 'postgres', message, { sqlState })

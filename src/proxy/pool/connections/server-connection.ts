@@ -5,6 +5,7 @@
  * @module
  */
 import type { Socket } from 'node:net'
+import { withoutServer } from '../../../wire/pgwire/client-address.ts'
 import { backendType as type, Part, type FrameSink } from '../../../wire/pgwire/frames.ts'
 import { bindPlain, execute, parse, query, readParameter, Status, sync } from '../../../wire/pgwire/messages.ts'
 import { readOldReport, takeAgentGreeting, useReportsMessage } from '../../../wire/pgwire/old-reports.ts'
@@ -16,8 +17,9 @@ import {
   type ConnectionEvent,
   type Report,
 } from '../../../wire/pgwire/report.ts'
+import type { Traces } from '../../../wire/pgwire/traces.ts'
 import type { Target } from '../../contract.ts'
-import { BackendState } from './backend-state.ts'
+import { BackendState, isCustomName, pathsMax, type SessionTraces } from './backend-state.ts'
 import { VisiblePosition, type CommitProgress } from './commit-progress.ts'
 import { Exchange } from './exchange.ts'
 import { emptyResponse, framesOf, type InternalResponse } from './responses.ts'
@@ -32,6 +34,7 @@ export interface Borrower {
   readonly pinned?: boolean
   /** The message that tells the agent the client's address. */
   readonly addressMessage?: Buffer | undefined
+  readonly state?: SessionTraces
   /** Closes the connection because the pool is leaving its node. If a request is running, fences it first. */
   readonly abandon: (connection: ServerConnection) => void
   /** Receives all or part of a message that responds to the borrower's request. */
@@ -60,6 +63,8 @@ interface ConnectionOptions {
   /** Called if the agent violates the protocol. The connection then closes. */
   readonly onViolation?: (error: Error) => void
 }
+
+const mayRunCode = ({ change }: Report): boolean => change !== undefined && !/^(?:locks|setting |discard )/.test(change)
 
 export class ServerConnection {
   readonly target: Target
@@ -101,6 +106,8 @@ export class ServerConnection {
   /** True if the agent accepts placements, and reports {@link visible}. */
   readonly acceptsPlacement: boolean
   readonly acceptsClaims: boolean
+  /** See `AgentGreeting.reportsTraces`. */
+  readonly reportsTraces: boolean
   #pins = noPins
   /** The newest position whose changes a transaction on this connection may have seen. */
   visible = 0
@@ -124,9 +131,10 @@ export class ServerConnection {
     this.secret = options.secret
     this.#onEvent = options.onEvent
     this.reported = new Map(options.parameters)
-    const { position, acceptsPlacement, isCurrent } = takeAgentGreeting(this.reported)
+    const { position, acceptsPlacement, isCurrent, reportsTraces } = takeAgentGreeting(this.reported)
     this.acceptsPlacement = acceptsPlacement
     this.acceptsClaims = isCurrent
+    this.reportsTraces = reportsTraces
     this.#progress = progress
     if (progress && position !== undefined) this.#position = new VisiblePosition(progress, this.target.node, position)
     // A borrower that releases the connection on its last message must still be woken to flush its output.
@@ -203,7 +211,7 @@ export class ServerConnection {
     const { addressMessage } = borrower
     if (!this.acceptsPlacement || addressMessage === undefined || addressMessage === this.#addressMessage) return
     this.#addressMessage = addressMessage
-    this.#node.add(addressMessage)
+    this.#node.add(this.reportsTraces ? addressMessage : withoutServer(addressMessage))
   }
 
   /**
@@ -242,6 +250,12 @@ export class ServerConnection {
   /** Tells the agent that the next request may already have run on a lost connection. */
   markReplay(): void {
     if (this.acceptsPlacement) this.#node.add(replayMarkMessage)
+  }
+
+  /** Records a trace that the borrower has left on the backend. */
+  mark(mark: string): void {
+    this.backend.marks.add(mark)
+    this.borrower?.state?.marks.add(mark)
   }
 
   /** Sends all queued messages in one write. */
@@ -320,7 +334,7 @@ export class ServerConnection {
     if (kind === type.notification || !this.exchange.isInternal) this.borrower?.onAsynchronous(frame)
   }
 
-  #onReport(report: Report): void {
+  #onReport(report: Report & Traces): void {
     const { position, announcement, event } = report
     this.counted = report.commits ?? this.counted
     this.visible = Math.max(report.visible ?? this.visible, position ?? 0)
@@ -337,6 +351,17 @@ export class ServerConnection {
       this.backend.mayBeSeeded = true
       this.backend.statements.settingsMayChange()
     }
+    if (report.catalogVersion !== undefined || mayRunCode(report)) this.#recordCode(report.catalogVersion)
+    if (report.defines !== undefined && isCustomName(report.defines)) this.mark(report.defines)
     this.borrower?.onReport(report)
+  }
+
+  #recordCode(catalogVersion: number | undefined): void {
+    const { backend, borrower } = this
+    backend.plannedFor = borrower
+    backend.catalogVersion = catalogVersion ?? backend.catalogVersion
+    // The role decides what "$user" means.
+    const path = `${backend.applied.get('role') ?? ''} ${this.reported.get('search_path')}`
+    for (const paths of [backend.paths, borrower?.state?.paths]) if (paths && paths.size < pathsMax) paths.add(path)
   }
 }

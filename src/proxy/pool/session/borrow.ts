@@ -9,6 +9,7 @@ import type { CurrentNode, BorrowRequest } from '../connections/connections.ts'
 import { NodeLaggingError, restoreSessionState } from './restore-state.ts'
 import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
 import { claimConnection } from '../routing/claim.ts'
+import { checkCompiledFunctions } from './compiled-functions.ts'
 import { SessionEnd } from './context.ts'
 import type { ParkedConnection, PooledSession } from './session.ts'
 import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
@@ -206,7 +207,10 @@ async function timed<T>(session: PooledSession, wait: () => Promise<T>): Promise
 function restoreStateFor(session: PooledSession, server: ServerConnection): Promise<void> | undefined {
   server.lendTo(session)
   const { router } = session
-  return restoreSessionState(server, session, router.needsCatchUp(server), router.isProvenOn(server))
+  const isProvenRead = router.isProvenOn(server)
+  const checking = isProvenRead ? undefined : checkCompiledFunctions(server, session.kind, session.state)
+  const restoring = restoreSessionState(server, session, router.needsCatchUp(server), isProvenRead)
+  return checking ? Promise.all([checking, restoring]).then(() => undefined) : restoring
 }
 
 /** Makes the connection the session's own, once it has the session's state. */

@@ -13,6 +13,8 @@ import {
   stateQuery,
   type SessionState,
 } from './state.ts'
+import { isCustomName, tempMark } from '../connections/backend-state.ts'
+import { candidatesIn, definedQuery, functionCandidatesQuery } from './defined-settings.ts'
 import { encodingName, fromHex, hexQuery } from './encoding.ts'
 import type { InternalResponse } from '../connections/responses.ts'
 import type { PoolKey } from '../connections/connections.ts'
@@ -91,6 +93,24 @@ async function refreshLockPin(server: ServerConnection, state: SessionState): Pr
   state.pins = pins
 }
 
+/** Runs a query for the names of settings. @throws as {@link refreshSessionState} */
+async function readNames(server: ServerConnection, sql: string): Promise<string[]> {
+  const { rows, error } = await askForText(server, sql, 1)
+  if (error) throw restoreStateError(error.message)
+  return rows.map(([name]) => name ?? '')
+}
+
+/** Records the custom settings that code has defined for one transaction (defined-settings.ts). */
+async function markDefined(server: ServerConnection, texts: Iterable<string>): Promise<void> {
+  const { backend } = server
+  const { catalogVersion } = backend
+  if (!server.reportsTraces) return
+  if (backend.functionCandidates === undefined || backend.functionCandidates.catalogVersion !== catalogVersion)
+    backend.functionCandidates = { catalogVersion, names: await readNames(server, functionCandidatesQuery) }
+  const sql = definedQuery(new Set([...backend.functionCandidates.names, ...candidatesIn(texts)]), backend)
+  if (sql !== undefined) for (const name of await readNames(server, sql)) server.mark(name)
+}
+
 /** Updates the session's state and the connection's. @throws ConnectionLost; AllwriteError if the state cannot be read */
 export async function refreshSessionState(
   server: ServerConnection,
@@ -110,8 +130,10 @@ export async function refreshSessionState(
   const named = [...changes].flatMap((what) => (what.startsWith('setting ') ? [what.slice('setting '.length)] : []))
   for (const name of [...named, ...server.backend.initial.keys()]) if (name.includes('.')) state.customNames.add(name)
   state.seeded ||= named.includes('seed')
+  const mayDefine = ['code', 'incidental', 'prepare', 'cursor'].some((what) => changes.has(what))
+  const texts = mayDefine ? [...session.texts] : session.texts
   // A search that has failed is not repeated after every transaction.
-  const rows = await readState(server, state.customNames, state.hasUnknownSettings ? undefined : session.texts)
+  const rows = await readState(server, state.customNames, state.hasUnknownSettings ? undefined : texts)
   const before = [new Map(server.backend.applied), state.pins]
   const readOnly = server.reported.get(readOnlyName)
   updateSessionState(state, rows, {
@@ -123,6 +145,9 @@ export async function refreshSessionState(
     kind.codeChangesSessions ||= !isDeepStrictEqual(before, [state.settings, state.pins])
   setApplied(server, state.settings)
   restoreApplicationName(state)
-  server.backend.hasUsedTemp = rows.some(([rowKind]) => rowKind === 'temp')
   server.backend.hasUnknownSettings = state.hasUnknownSettings
+  if (rows.some(([rowKind]) => rowKind === 'temp')) server.mark(tempMark)
+  for (const name of state.customNames)
+    if (isCustomName(name) && state.settings.has(name) && !server.backend.initial.has(name)) server.mark(name)
+  if (mayDefine) await markDefined(server, texts)
 }

@@ -7,6 +7,7 @@ import { randomBytes } from 'node:crypto'
 import { quoteString } from '../../../core/quote.ts'
 import { sequenceValuesName } from '../../../wire/pgwire/login-messages.ts'
 import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
+import { tempMark } from '../connections/backend-state.ts'
 import { SequenceValues } from './sequence-values.ts'
 import { settingChanges, type SessionState } from './state.ts'
 import { restoreStateError } from '../errors.ts'
@@ -34,7 +35,7 @@ export function restoreSessionState(
   moved: boolean,
   isProvenRead = false,
 ): Promise<void> | undefined {
-  const { applied, initial } = connection.backend
+  const { initial } = connection.backend
   const { settings: own } = session.state
   const sequences = isProvenRead ? noSequenceValues : session.state.sequences
   const settings = initial.size === 0 ? own : new Map([...initial, ...own])
@@ -47,15 +48,35 @@ export function restoreSessionState(
     // RESET ALL also clears the sequence values.
     connection.backend.sequenceValues = ''
   }
-  const changes = resets
-    ? ['RESET ROLE', 'RESET ALL', ...settingChanges(new Map(), settings)]
-    : applied.size === 0 && settings.size === 0
-      ? []
-      : settingChanges(applied, settings)
+  const applied = withUndefined(resets ? new Map() : connection.backend.applied, connection, session.state)
+  const differences = applied.size === 0 && settings.size === 0 ? [] : settingChanges(applied, settings)
+  const changes = resets ? ['RESET ROLE', 'RESET ALL', ...differences] : differences
   const changing = changes.length === 0 && !moved ? undefined : change(connection, changes, settings, moved)
   if (!continues) reseed(connection)
+  if (!isProvenRead) discardForeignPlans(connection)
   if (!continues || connection.backend.sequenceValues === undefined) restoreSequenceValues(connection, sequences)
   return changing
+}
+
+/** Adds the custom settings that the borrower has defined and the backend has not, so that a SET or RESET defines them. */
+function withUndefined(
+  applied: ReadonlyMap<string, string>,
+  { backend }: ServerConnection,
+  { marks }: SessionState,
+): ReadonlyMap<string, string> {
+  if (marks.size === backend.marks.size) return applied
+  const names = [...marks].filter((mark) => mark !== tempMark && !backend.marks.has(mark))
+  for (const name of names) backend.marks.add(name)
+  // No setting can have this value.
+  return new Map([...applied, ...names.map((name) => [name, '\0'] as const)])
+}
+
+/** The cached plans of functions have the literals of the session that called them first, such as `'now'` or a local time. */
+function discardForeignPlans(connection: ServerConnection): void {
+  const { backend, borrower } = connection
+  if (backend.plannedFor === undefined || backend.plannedFor === borrower) return
+  backend.plannedFor = undefined
+  sendPipelined(connection, 'DISCARD PLANS')
 }
 
 /** Replaces the connection's values of currval() and lastval(). The borrower's statements are pipelined after this. */
@@ -97,7 +118,7 @@ async function change(
   const waits = moved ? catchUp(settings.get('allwrite.consistency')) : []
   const [changed, waited] = await Promise.all([ask(changes), ask(waits)])
   // Another backend may accept the session's temp_buffers.
-  if (connection.backend.hasUsedTemp && changed.some(({ error }) => error?.sqlState === '22023'))
+  if (connection.backend.marks.has(tempMark) && changed.some(({ error }) => error?.sqlState === '22023'))
     throw new ConnectionLost()
   for (const { error } of changed) if (error) throw restoreStateError(error.message)
   for (const { error } of waited)

@@ -5,6 +5,7 @@
  * @module
  */
 import { quoteIdentifier, quoteString } from '../../../core/quote.ts'
+import type { SessionTraces } from '../connections/backend-state.ts'
 import { excludeVariableSets } from '../settings.ts'
 import { encodingName, isAscii, textArray } from './encoding.ts'
 import { SequenceValues } from './sequence-values.ts'
@@ -30,7 +31,7 @@ const reportedPins = [
   'dblink or a procedural language with global variables',
 ] as const
 
-export interface SessionState {
+export interface SessionState extends SessionTraces {
   /** The settings that differ from the connection's initial values, by name. */
   settings: Map<string, string>
   readonly statements: SessionStatements
@@ -53,6 +54,8 @@ export const freshState = (applicationName?: string): SessionState => ({
   statements: new SessionStatements(),
   pins: new Set(),
   customNames: new Set(),
+  marks: new Set(),
+  paths: new Set(),
   hasUnknownSettings: false,
   seeded: false,
   sequences: new SequenceValues(),

@@ -50,6 +50,14 @@ const roleRecordOf = (superuser: boolean): string =>
     connection_limit: -1,
     superuser,
     member_of: [],
+    database: {
+      oid: '5',
+      allowsConnections: true,
+      mayConnect: true,
+      admitsProxies: true,
+      connectionLimit: -1,
+      defaults: [],
+    },
   })
 
 /** The verifier's salt is known, so hashing the password once is enough for any number of clients. */

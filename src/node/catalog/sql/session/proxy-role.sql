@@ -27,3 +27,19 @@ GRANT USAGE ON SCHEMA allwrite TO @proxyRole@;
 GRANT EXECUTE ON FUNCTION allwrite.role_record(text), allwrite.close_connections(text[]), allwrite.forget_connections(text[]) TO @proxyRole@;
 -- Agents make replicated changes under this role. Neither function reveals a key, or changes who can log in.
 GRANT EXECUTE ON FUNCTION allwrite.set_temporary_verifier(oid), allwrite.restore_verifiers() TO @proxyRole@;
+
+-- After REVOKE CONNECT … FROM PUBLIC, a proxy could open no further control connection to that database, and so could
+-- neither check logins nor resolve commits. A proxy that notices this restores its role's privilege, also on the
+-- current database.
+CREATE OR REPLACE FUNCTION allwrite.admit_proxies(database name) RETURNS void
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' AS $$
+DECLARE closed name;
+BEGIN
+  FOR closed IN SELECT d.datname FROM pg_database d
+    WHERE d.datname IN (database, current_database()) AND NOT has_database_privilege('@proxyRole@', d.oid, 'CONNECT')
+  LOOP
+    EXECUTE format('GRANT CONNECT ON DATABASE %I TO @proxyRole@', closed);
+  END LOOP;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.admit_proxies(name) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION allwrite.admit_proxies(name) TO @proxyRole@;

@@ -1,0 +1,18 @@
+/**
+ * The part of a report (report.ts) that tells a pool what a statement leaves in its backend for good (ADR 28).
+ *
+ * @module
+ */
+import type { Report } from './report.ts'
+
+export interface Traces {
+  /** Precedes a SET LOCAL that defines this custom setting. */
+  readonly defines?: string
+  /** Precedes a statement that calls functions or triggers. The number changes whenever the definition of a function may have changed. */
+  readonly catalogVersion?: number
+}
+
+export const tracesReport = (traces: Traces): Report & Traces => traces
+
+/** The start of a query with which a pool inspects a backend. The agent treats it like a call of the pool's functions. */
+export const poolSelect = 'SELECT /* allwrite.pool */'
