@@ -44,7 +44,8 @@ if (options.help) {
   [--systems plain,baseline,allwrite,galera,standbys] [--nodes 4] [--ports cluster|nodes] [--tables 4] [--table-size 25000]
   [--write] [--chart docs/throughput.svg]
 ALLWRITE_BASELINE names the bin/allwrite of another checkout, which is measured as "baseline".
-The script "tpcb" needs pgbench. The system "newest-node" is this build on conda-forge's newest Node.js.
+The scripts "tpcb", "reconnect_select", "reconnect_tpcb" and "reconnect_tenant" need pgbench.
+The system "newest-node" is this build on conda-forge's newest Node.js.
 The systems "no-batching" and "no-forwarding" are this build without that optimization.
 Galera needs the Debian packages mariadb-server, galera-4, rsync and lsof. The standbys need pgbouncer.`)
   process.exit(0)

@@ -1,4 +1,4 @@
-/** Runs pgbench's TPC-B-like script, with the interface of sysbench.mjs. */
+/** Runs pgbench's TPC-B-like script and its variants, with the interface of sysbench.mjs. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { createInterface } from 'node:readline'
@@ -22,6 +22,18 @@ INSERT INTO history VALUES (:tid, :bid, :aid, :delta, CURRENT_TIMESTAMP);
 END;
 `
 
+/** The scripts by name. With `-C`, a client connects for each transaction. */
+export const pgbenchScripts = {
+  tpcb: { script, args: ['-M', 'prepared'] },
+  reconnect_tpcb: { script, args: ['-C'] },
+  reconnect_select: {
+    script: `\\set aid random(1, ${accounts})\nSELECT balance FROM accounts WHERE id = :aid;`,
+    args: ['-C'],
+  },
+  // A backend that has defined a custom setting ends with its client.
+  reconnect_tenant: { script: script.replace('BEGIN;', 'BEGIN;\nSET LOCAL app.tenant = :bid;'), args: ['-C'] },
+}
+
 const pgbench = async ({ host, port, user, password, database }, args, input, onLine = () => undefined) => {
   const env = { ...process.env, PGHOST: host, PGPORT: port, PGUSER: user, PGPASSWORD: password, PGDATABASE: database }
   const child = spawn('pgbench', ['-n', '-f', '-', ...args], { env, stdio: ['pipe', 'ignore', 'pipe'] })
@@ -43,10 +55,11 @@ export const prepareTpcb = (target) => {
 }
 
 /** @returns {Promise<{ tps: number, seconds: number[] }>} `seconds` has the transactions in each second */
-export const measureTpcb = async (target, clients, duration, onSecond = () => undefined) => {
+export const measureTpcb = async (target, name, clients, duration, onSecond = () => undefined) => {
+  const { script: input, args: mode } = pgbenchScripts[name]
   const seconds = []
-  const args = ['-M', 'prepared', '--max-tries=0', '-P', '1', '-c', clients, '-j', clients, '-T', duration].map(String)
-  await pgbench(target, args, script, (line) => {
+  const args = [...mode, '--max-tries=0', '-P', '1', '-c', clients, '-j', clients, '-T', duration].map(String)
+  await pgbench(target, args, input, (line) => {
     const [, second, tps] = /^progress: ([\d.]+) s, ([\d.]+) tps/.exec(line) ?? []
     // pgbench reports nothing while its first client logs in.
     while (seconds.length < Math.round(Number(second))) onSecond(seconds.push(Number(tps)))
