@@ -26,7 +26,7 @@ export type UpcallNotice = { readonly kind: 'ask'; readonly asked: UpcallRequest
  * Matches the context of a genuine upcall. Any user can raise a notice with any SQLSTATE, but the server sets the
  * context field.
  */
-const oursOnly = /^PL\/pgSQL function allwrite\.(ask_agent|lock_taken)\(/
+const oursOnly = /^PL\/pgSQL function allwrite\.(ask_agent|lock_taken|lock_held)\(/
 
 /** Parses an upcall notice. Returns undefined if the notice is meant for the client. */
 export const parseUpcallNotice = ({ sqlState, message, where }: ErrorFields): UpcallNotice | undefined => {

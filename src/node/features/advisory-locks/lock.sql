@@ -13,5 +13,5 @@ BEGIN
   IF @sessionLevel@ THEN reported := allwrite.lock_taken(@asked@, @shared@, NULL); END IF;
   taken := allwrite.raw_@name@(@passed@) IS NULL;
   IF @sessionLevel@ THEN reported := allwrite.lock_taken(@asked@, @shared@, 1); END IF;
-  IF granted OR NOT @sessionLevel@ THEN reported := allwrite.lock_taken(NOT @sessionLevel@); END IF;
+  IF granted OR NOT @sessionLevel@ THEN reported := allwrite.lock_held(NOT @sessionLevel@); END IF;
 END $$;

@@ -42,7 +42,7 @@ BEGIN
 END $$;
 
 -- The same, and also whether the transaction now holds the lock until it ends (session/transaction/session-locks.ts).
-CREATE OR REPLACE FUNCTION allwrite.lock_taken(is_held boolean) RETURNS boolean
+CREATE OR REPLACE FUNCTION allwrite.lock_held(is_held boolean) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET client_min_messages = notice AS $$
 BEGIN
   IF session_user = 'allwrite' THEN RETURN false; END IF;
@@ -51,7 +51,7 @@ BEGIN
   RETURN true;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.ask_for_lock(integer, bigint, boolean, boolean), allwrite.lock_taken(),
-  allwrite.lock_taken(boolean) FROM PUBLIC;
+  allwrite.lock_held(boolean) FROM PUBLIC;
 
 -- Tells the agent that the session's count of a session-level lock is about to change (NULL), or by how much it has
 -- changed (session/transaction/session-locks.ts). The functions that unlock remain after a downgrade to 0.3.0. Its agent

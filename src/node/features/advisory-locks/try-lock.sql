@@ -11,6 +11,6 @@ BEGIN
   IF @sessionLevel@ THEN reported := allwrite.lock_taken(@asked@, @shared@, NULL); END IF;
   taken := allwrite.raw_@name@(@passed@);
   IF @sessionLevel@ THEN reported := allwrite.lock_taken(@asked@, @shared@, taken::integer); END IF;
-  IF granted OR NOT @sessionLevel@ THEN reported := allwrite.lock_taken(taken AND NOT @sessionLevel@); END IF;
+  IF granted OR NOT @sessionLevel@ THEN reported := allwrite.lock_held(taken AND NOT @sessionLevel@); END IF;
   RETURN taken;
 END $$;
