@@ -355,10 +355,13 @@ const takeNumber = async (client: Client, table: string): Promise<unknown> => {
 for (const cause of ['conflict', 'failover'])
   test(`a replay never restores a value that was computed from data, after a ${cause}`, { skip }, async () => {
     const table = `invoice_${cause}`
-    await withClient(cluster.url, (first) =>
+    const place = String(await withClient(cluster.url, (client) => valueOf(client, 'SHOW data_directory')))
+    // The pool hides only the conflicts between nodes.
+    const firstUrl = cause === 'conflict' ? cluster.urlOf(place.includes('/n1/') ? 2 : 1) : cluster.url
+    await withClient(firstUrl, (first) =>
       withClient(cluster.url, async (second) => {
         await first.query(`CREATE TABLE ${table} (id serial PRIMARY KEY, number int NOT NULL)`)
-        const place = String(await valueOf(second, 'SHOW data_directory'))
+        await assertAllEqual(cluster)
         assert.deepEqual([await takeNumber(first, table), await takeNumber(second, table)], [1, 1])
         await first.query('COMMIT')
         if (cause === 'failover') {
@@ -368,7 +371,7 @@ for (const cause of ['conflict', 'failover'])
         await assert.rejects(second.query('COMMIT'), { code: '40001', detail: /different results/ })
         await takeNumber(second, table)
         await second.query('COMMIT')
-        assert.deepEqual(await valueOf(first, `SELECT array_agg(number ORDER BY number) FROM ${table}`), [1, 2])
+        assert.deepEqual(await valueOf(second, `SELECT array_agg(number ORDER BY number) FROM ${table}`), [1, 2])
       }),
     )
     await waitForAllServing(cluster)

@@ -76,4 +76,6 @@ export function recordLock({ work, request, out }: LockingSession, lock: LockKin
 
 /** Returns true for the notice of a transaction-level advisory lock (features/advisory-locks/schema.sql). */
 export const isTransactionLockNotice = ({ sqlState, detail, where }: ErrorFields): boolean =>
-  sqlState === upcallSqlState && detail === 'transaction' && where?.startsWith('PL/pgSQL function allwrite.lock_held(') === true
+  sqlState === upcallSqlState &&
+  detail === 'transaction' &&
+  where?.startsWith('PL/pgSQL function allwrite.lock_held(') === true
