@@ -14,6 +14,7 @@ import { installSchema } from '../node/catalog/install.ts'
 import { installTemplateLoginTriggers } from '../node/database/templates.ts'
 import { features } from '../node/features.ts'
 import { appVerifier } from '../node/server/app-role.ts'
+import { testServerBuild } from '../node/server/self-test.ts'
 import { appRoleSql, connectAsAgent, queryOf } from '../node/server/server.ts'
 import { serverSocketPort, startPostgres } from '../postgres/index.ts'
 
@@ -35,6 +36,7 @@ async function prepare({ binaries, dataDir, runtimeDir, database, appUser, secre
   await admin.query(appRoleSql(appUser, appVerifier(appUser, secrets.appPassword, secrets)))
   await installTemplateLoginTriggers({ connectSpare }, queryOf(admin))
   await installSchema(admin, features, secrets)
+  await testServerBuild(admin, dataDir)
   await admin.end()
   const { code } = await postgres.stop('fast')
   assert(code === 0, "the template's server shuts down cleanly")

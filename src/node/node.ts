@@ -36,6 +36,8 @@ import type { NodeAddress } from '../login/node-login.ts'
 import { createBlockerWatch } from './apply/blockers.ts'
 import { ensureOwned, processActivity, processRunMarker, serverIdentity } from '../postgres/index.ts'
 import { startHousekeeping } from './monitor/housekeeping.ts'
+import { installSchema } from './catalog/install.ts'
+import { testServerBuild } from './server/self-test.ts'
 import { writeExtensionFiles } from './server/extension-files.ts'
 import { createInspector, type Inspector } from './server/inspector.ts'
 import { adoptCopy } from './join/adopt.ts'
@@ -348,6 +350,9 @@ async function startLocalServer({ options, name, fatal }: Core, begun: { server?
   await admin.query('SET default_transaction_read_only = off; SET session_replication_role = replica')
   await admin.query(appRoleSql(options.appRole.name, options.appRole.verifier))
   await installTemplateLoginTriggers(server, adminQuery)
+  await testServerBuild(admin, options.server.dataDir, () =>
+    installSchema(admin, features, { agentSecret: options.agentSecret, originalSecret: serverOptions.originalSecret }),
+  )
   return { server, adminQuery, numbers, pidOffset, spoolDir, publisherDir }
 }
 
