@@ -94,13 +94,13 @@ function optionOf(type: string, body: Tree, name: string): readonly string[] {
 }
 
 /**
- * Uses PostgreSQL's lexer to check a function body for a NOTIFY statement, or for EXECUTE of a literal that begins with
- * NOTIFY. It misses SQL that is assembled at run time, and bodies in languages that the lexer cannot read.
+ * Uses PostgreSQL's lexer to check a function body for a NOTIFY statement, or for EXECUTE of a string with one. It
+ * misses SQL that comes from outside the body, and bodies in languages that the lexer cannot read.
  */
 function notifies(code: string): boolean {
   if (!/notify/i.test(code)) return false
   const found = codeTokens(code)
-  return notifyingAt(found).length > 0 || found.some((_, at) => executesNotify(found, at))
+  return notifyingAt(found).length > 0 || executesNotify(found)
 }
 
 /** Returns the indexes of the tokens that begin a NOTIFY statement. */
@@ -115,9 +115,68 @@ function notifyingAt(found: readonly Token[]): number[] {
   })
 }
 
-function executesNotify(found: readonly Token[], at: number): boolean {
-  const word = (index: number): string | undefined => found[index]?.text.toLowerCase()
-  if (word(at) !== 'execute') return false
-  const literal = word(at + 1) === 'format' ? word(at + 3) : word(at + 1)
-  return /^(?:e?'|\$[^$]*\$)\s*notify\b/.test(literal ?? '')
+/** Returns the text of a string literal without its quotes, or undefined for another token. Escapes become spaces. */
+const literalText = ({ text: source }: Token): string | undefined => {
+  const [quote] = /^(?:e?'|\$[^$]*\$)/i.exec(source) ?? []
+  if (quote === undefined) return undefined
+  return source.slice(quote.length, quote.endsWith("'") ? -1 : -quote.length).replaceAll(/\\[nrt]/g, ' ')
+}
+
+/** Returns true if the token is a string in which a NOTIFY statement begins. The string may end in the middle of it. */
+function holdsNotify(token: Token): boolean {
+  const source = literalText(token)
+  if (source === undefined) return false
+  // An unterminated quote after the keyword would stop the lexer.
+  return [...source.matchAll(/notify\b/gi)].some(({ index }) => {
+    const before = codeTokens(`${source.slice(0, index)}notify`)
+    return before.at(-1)?.text === 'notify' && beginsStatement(before, before.length - 1)
+  })
+}
+
+/** Splits PL/pgSQL code into its statements and declarations. A condition counts as a statement. */
+function statementsOf(found: readonly Token[]): Token[][] {
+  const statements: Token[][] = []
+  let openCases = 0
+  for (const [at, token] of found.entries()) {
+    const [word, before] = [token.text.toLowerCase(), found[at - 1]?.text.toLowerCase()]
+    const begins = before === ';' || (openCases === 0 && (beginsStatement(found, at) || before === 'declare'))
+    if (begins) statements.push([])
+    statements.at(-1)?.push(token)
+    // THEN and ELSE do not end a statement inside a CASE expression.
+    if (begins) openCases = 0
+    else if (word === 'case' && before !== 'end') openCases += 1
+    else if (word === 'end' && openCases > 0) openCases -= 1
+  }
+  return statements
+}
+
+/** Returns the variable that a statement or declaration assigns, in lower case. */
+function assignedVariable(words: readonly string[]): string | undefined {
+  if (['for', 'foreach'].includes(words[0] ?? '')) return words[1]
+  if (['select', 'with'].includes(words[0] ?? '') && words.includes('into'))
+    return words.slice(words.indexOf('into') + 1).find((word) => word !== 'strict')
+  const isCommand = /^(?:if|elsif|when|case|while|raise|perform|execute|insert|update|delete|return)$/.test(
+    words[0] ?? '',
+  )
+  return !isCommand && words.some((word) => [':=', '=', 'default'].includes(word)) ? words[0] : undefined
+}
+
+/** Returns true if a string with a NOTIFY statement reaches an EXECUTE, directly or through variables. */
+function executesNotify(found: readonly Token[]): boolean {
+  const statements = statementsOf(found)
+  const variables = new Set<string>()
+  const carries = (token: Token): boolean => variables.has(token.text.toLowerCase()) || holdsNotify(token)
+  for (let known = -1; known < variables.size;) {
+    known = variables.size
+    for (const statement of statements) {
+      const words = statement.map((token) => token.text.toLowerCase())
+      const variable = assignedVariable(words)
+      if (variable !== undefined && statement.some(carries)) variables.add(variable)
+      if (words[0] !== 'execute') continue
+      // The parameters after USING are not executed.
+      const end = words.findIndex((word) => word === 'using' || word === 'into')
+      if (statement.slice(0, end === -1 ? undefined : end).some(carries)) return true
+    }
+  }
+  return false
 }

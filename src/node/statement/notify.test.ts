@@ -58,6 +58,9 @@ test('NOTIFY is rejected if it cannot be rewritten or is in a rule', () => {
   for (const text of [
     "do $$ begin execute 'notify ' || 'a'; end $$",
     "do $$ begin notify a; execute format('NOTIFY %I', 'b'); end $$",
+    "do $$ declare command text := format('NOTIFY %I, %L', 'a', 1); begin execute command; end $$",
+    "do $$ declare a text; b text; begin a := 'select 1; /* c */ notify '; select a || 'x' into b; execute (b); end $$",
+    "do $$ begin if true then execute case when true then concat('notify', ' a') else 'select' end; end if; end $$",
     'create function f() returns void language plother as $$ begin notify a; end $$',
     'create rule r as on insert to t do also notify a',
   ])
@@ -70,6 +73,8 @@ test('code that only resembles NOTIFY is not rejected', () => {
     'do $$ declare a int; notify text; begin notify := 1; end $$',
     'do $$ begin /* then notify someone */ null; -- ; notify x\n end $$',
     "do $$ begin raise notice 'x; notify y'; end $$",
+    "do $$ declare task text := 'notify user'; begin execute 'insert into t values ($1)' using task; end $$",
+    "do $$ begin execute 'select 1 as notify'; execute 'select pg_notify(''a'', ''b'')'; end $$",
     'create function g() returns int language sql as $$ select 1 as notify $$',
     'create rule r as on insert to notify do also select 1',
   ])
