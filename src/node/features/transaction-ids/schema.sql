@@ -38,13 +38,18 @@ REVOKE ALL ON allwrite.transaction_term, allwrite.transaction_floor, allwrite.tr
 CREATE UNLOGGED SEQUENCE IF NOT EXISTS allwrite.drawing MINVALUE 0 START 0;
 CREATE UNLOGGED SEQUENCE IF NOT EXISTS allwrite.drawing_last MINVALUE 0 START 0;
 CREATE UNLOGGED SEQUENCE IF NOT EXISTS allwrite.drawn MINVALUE 0 START 0;
+-- The first term that this node has taken since then, and the newest with a transaction that the server rolled back,
+-- but that was then applied from the journal. The server's status of an older ID may be wrong.
+CREATE UNLOGGED SEQUENCE IF NOT EXISTS allwrite.first_term MINVALUE 0 START 0;
+CREATE UNLOGGED SEQUENCE IF NOT EXISTS allwrite.reapplied_term MINVALUE 0 START 0;
 
 -- Takes and returns a new term. The node's open IDs become `kept`, and the local IDs in `planned` combined with the new
 -- term. If has_floor, returns NULL if other nodes have expired the floor, which invalidates all IDs allocated under it.
 DROP FUNCTION IF EXISTS allwrite.take_term(integer, boolean, bigint);
 CREATE OR REPLACE FUNCTION allwrite.publish_term(own integer, has_floor boolean, kept int8multirange, planned int8multirange) RETURNS bigint
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
-DECLARE taken bigint; open_ids int8multirange; decided int8range;
+DECLARE taken bigint; open_ids int8multirange; decided int8range; reapplied bigint;
+  first_term bigint := (SELECT nullif(s.last_value, 0) FROM allwrite.first_term s);
 BEGIN
   IF has_floor AND NOT EXISTS (SELECT FROM allwrite.transaction_floor f WHERE f.node = own AND f.floor IS NOT NULL) THEN RETURN NULL; END IF;
   LOOP
@@ -53,10 +58,17 @@ BEGIN
     -- Otherwise another node's row for this term has just been applied.
     EXIT WHEN FOUND;
   END LOOP;
+  IF first_term IS NULL THEN first_term := allwrite.raw_setval('allwrite.first_term', taken, true); END IF;
   DELETE FROM allwrite.transaction_term t WHERE t.term < taken - 10000;
   SELECT kept + coalesce(range_agg(int8range((taken << 32) + lower(r), (taken << 32) + upper(r))), '{}') INTO open_ids FROM unnest(planned) r;
   FOR decided IN SELECT unnest(o.ids - open_ids) FROM allwrite.transaction_open o WHERE o.node = own LOOP
-    DELETE FROM allwrite.transaction_commit c WHERE c.id >= lower(decided) AND c.id < upper(decided);
+    WITH gone AS (DELETE FROM allwrite.transaction_commit c WHERE c.id >= lower(decided)
+      AND c.id < upper(decided) RETURNING c.id, c.xmin AS writer)
+    SELECT max(g.id) >> 32 INTO reapplied FROM gone g
+     WHERE CASE WHEN g.id >> 32 >= first_term AND g.writer::text::bigint <> g.id & 4294967295
+                THEN allwrite.raw_pg_xact_status(allwrite.local_transaction_id(g.id)::text::xid8) = 'aborted' END;
+    PERFORM allwrite.raw_setval('allwrite.reapplied_term', reapplied, true) FROM allwrite.reapplied_term s
+      WHERE reapplied > s.last_value;
   END LOOP;
   INSERT INTO allwrite.transaction_open VALUES (own, open_ids) ON CONFLICT (node) DO UPDATE SET ids = excluded.ids;
   INSERT INTO allwrite.transaction_floor AS f VALUES (own, lower(open_ids) >> 32, 1)
@@ -153,21 +165,31 @@ END $$;
 REVOKE ALL ON FUNCTION allwrite.cluster_snapshot() FROM PUBLIC;
 
 -- Returns the server's status for a transaction of this node. The outcome of another node's finished transaction is
--- unknown here.
+-- unknown here, and so is that of one from before a crash or a rebuild.
 CREATE OR REPLACE FUNCTION allwrite.transaction_status(id bigint) RETURNS text
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   owner integer := (SELECT t.node FROM allwrite.transaction_term t WHERE t.term = id >> 32);
   next bigint := pg_snapshot_xmax(allwrite.raw_pg_current_snapshot())::text::bigint;
   here bigint := allwrite.local_transaction_id(id);
+  status text;
 BEGIN
   IF owner = (SELECT n.node FROM allwrite.node n) THEN
-    BEGIN
-      RETURN CASE WHEN here > 0 THEN allwrite.raw_pg_xact_status(here::text::xid8) END;
-    EXCEPTION WHEN invalid_parameter_value THEN
-      -- It appears to be in the future, so it is more than 2^31 transactions old.
-      RETURN NULL;
-    END;
+    IF id >> 32 >= (SELECT nullif(s.last_value, 0) FROM allwrite.first_term s) THEN
+      BEGIN
+        status := CASE WHEN here > 0 THEN allwrite.raw_pg_xact_status(here::text::xid8) END;
+      EXCEPTION WHEN invalid_parameter_value THEN
+        -- It appears to be in the future, so it is more than 2^31 transactions old.
+        RETURN NULL;
+      END;
+      IF status IS DISTINCT FROM 'aborted' THEN RETURN status; END IF;
+    END IF;
+    IF EXISTS (SELECT FROM allwrite.transaction_commit c WHERE c.id = transaction_status.id) THEN RETURN 'committed';
+      END IF;
+    IF status IS NOT NULL AND id >> 32 > (SELECT s.last_value FROM allwrite.reapplied_term s) THEN RETURN status;
+      END IF;
+    RAISE EXCEPTION 'status of transaction % is no longer known', id
+      USING ERRCODE = '0A000', HINT = 'Check for the rows that the transaction wrote.';
   END IF;
   -- The ID either predates cluster-wide IDs or is too old.
   IF owner IS NULL THEN RETURN CASE WHEN id >> 32 <= next >> 32 THEN allwrite.raw_pg_xact_status(id::text::xid8) END; END IF;
