@@ -1,5 +1,5 @@
 /**
- * Checks that all nodes are equal. Compares data by table, and catalogs by name, because OIDs differ between nodes.
+ * Checks that all nodes are equal. Compares data by table, and catalogs by name, so that it can also compare other servers.
  *
  * Polling is sound for three reasons: no client writes during the comparison, every acknowledged commit is visible on
  * its origin node, and a node only moves forward. So if all nodes are equal once, every node has every commit.
@@ -279,4 +279,28 @@ export const assertAllEqual = (cluster: Comparable, msMax = 60_000): Promise<Che
  */
 export const assertSameCatalogs = async (cluster: Comparable, msMax = 60_000): Promise<void> => {
   await assertSame(unobserved(cluster), catalogs, msMax)
+}
+
+const oidCatalogs =
+  `am amop amproc attrdef cast class collation constraint conversion default_acl extension foreign_data_wrapper foreign_server
+  language namespace opclass operator opfamily policy proc publication publication_namespace publication_rel rewrite statistic_ext transform
+  ts_config ts_dict ts_parser ts_template type user_mapping`.split(/\s+/)
+
+/** Omits indexes, because a concurrent build gives them a local OID, and the objects that belong to one server. */
+const oidsSql = `select concat_ws(' ', o.type, o.identity, all_objects.oid) as line
+  from (${oidCatalogs.map((name) => `select tableoid, oid from pg_${name} where oid >= 16384`).join(' union all ')}
+        union all select tableoid, oid from pg_trigger where not tgisinternal
+        union all select tableoid, oid from pg_authid) as all_objects, pg_identify_object(tableoid, oid, 0) o
+  where o.type <> 'index' and o.identity !~ 'allwrite|pg_temp|pg_toast|^pg_catalog'
+  union all select concat_ws(' ', enumtypid::regtype, enumlabel, oid) from pg_enum where enumtypid::regtype::text !~ 'pg_temp'`
+
+/**
+ * Asserts that the objects have the same OIDs on all nodes. They must have been created at cluster version 6 or later.
+ *
+ * @throws AssertionError with the difference
+ */
+export const assertSameOids = async (cluster: Comparable, msMax = 60_000): Promise<void> => {
+  const oids = async (client: pg.Client): Promise<Readonly<Record<string, true>>> =>
+    Object.fromEntries((await client.query<{ line: string }>(oidsSql)).rows.map(({ line }) => [line, true]))
+  await assertSame(unobserved(cluster), oids, msMax)
 }

@@ -1,7 +1,5 @@
 /** A cluster whose transaction ids, multixacts and OIDs wrap around while it serves clients. */
 import assert from 'node:assert/strict'
-import { appendFileSync } from 'node:fs'
-import { join } from 'node:path'
 import { after, before, describe, test } from 'node:test'
 import type pg from 'pg'
 import { ageCluster } from '#testing/age.ts'
@@ -43,7 +41,7 @@ describe('an old cluster', { skip: needsCluster }, () => {
   const assertHealthy = async (): Promise<void> => {
     await assertAllEqual(cluster)
     await assertSameCatalogs(cluster)
-    // Each node builds a concurrent index by itself, under an OID of its own. A replay that is retried takes new OIDs too.
+    // Each node builds a concurrent index by itself, under an OID of its own.
     const oids = `SELECT string_agg(concat(oid, relname), ' ' ORDER BY oid) FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relname !~ '_idx$|^reuse_'`
     assert.equal(await valueOf(n2, oids), await valueOf(n1, oids))
     assert.deepEqual(
@@ -95,9 +93,7 @@ describe('an old cluster', { skip: needsCluster }, () => {
     await n1.query('INSERT INTO audit (relation) VALUES (0)')
     await disconnect()
     await cluster.stop()
-    await ageCluster(cluster, { xid: wrap - 5000, multixact: wrap - 5, multixactOffset: wrap - 7, oid: wrap - 100_000 })
-    // An automatic ANALYZE takes OIDs for its TOAST values, which shifts those of a concurrent DDL command on that server.
-    appendFileSync(join(cluster.dir, 'postgresql.conf'), 'autovacuum_analyze_threshold = 1000000000\n')
+    await ageCluster(cluster, { xid: wrap - 5000, multixact: wrap - 5, multixactOffset: wrap - 7, oid: wrap - 200_000 })
     await cluster.restart()
     await connect()
   })

@@ -1,7 +1,5 @@
 /** Tests DDL replication: all nodes end up with equal catalogs, and no writer sees a partial schema change. */
 import assert from 'node:assert/strict'
-import { readFile } from 'node:fs/promises'
-import { join } from 'node:path'
 import { test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
 import { serverHung } from '#testing/agent-errors.ts'
@@ -477,11 +475,5 @@ slowTest('a table, type or function has the same OID on all nodes, or the node l
     }),
   )
   assert.ok((seen[0]?.split(', ').length ?? 0) > 25, seen[0])
-  // A node whose OID differs from the origin node's logs it. If two nodes differ, at least one of them must have
-  // logged.
-  const logs = await Promise.all(
-    cluster().nodes.map(({ dataDir }) => readFile(join(dataDir, '../postgres.log'), 'utf8')),
-  )
-  const ofSilent = seen.filter((_, i) => !logs[i]?.includes('new object has a different OID on this node'))
-  assert.ok(new Set(ofSilent).size <= 1, seen.join('\n'))
+  assert.equal(new Set(seen).size, 1, seen.join('\n'))
 })

@@ -55,7 +55,7 @@ import type { QualifiedName, RelationCatalog } from '../catalog/relations.ts'
 import type { ConflictScope } from '../catalog/ddl-scopes.ts'
 import { KeySet, rowKeysMax } from './key-set.ts'
 import { createPlans, loadMarkerHash, nameHash } from './key-plan.ts'
-import { dependenciesOf, type SchemaNames } from './schema-names.ts'
+import { dependenciesOf, type AssignedOids, type SchemaNames } from './schema-names.ts'
 import { clusterNames, wildcard, type StoredNames } from './stored-names.ts'
 import type { IndexPlan, Layout, Plans, TablePlan } from './key-plan.ts'
 import { hashIndex, hashRow } from './key-hash.ts'
@@ -140,7 +140,7 @@ export interface RecordKeys {
   /** Sets which transactions DDL conflicts with, in addition to the users of its tables. The default is all. */
   setConflictScope(scope: ConflictScope): void
   /** Adds the names that one DDL command changes and depends on. */
-  schema(names: SchemaNames): void
+  schema(names: SchemaNames, oids?: AssignedOids): void
   /** Adds names that a row contains, or that DDL gives up. */
   storedNames(names: StoredNames, action: 'stores' | 'removes'): void
   /** Returns whether the committed schema has a column of this type, with a type such as `regclass` inside. */
@@ -372,8 +372,10 @@ class CollectedKeys implements RecordKeys {
     this.#scope = scope
   }
 
-  schema(names: SchemaNames): void {
+  schema(names: SchemaNames, oids?: AssignedOids): void {
     schemaKeys(this.#sink, this.#own, names)
+    for (const oid of oids?.objects ?? []) nameKey(this.#sink, this.#own.names, oid, LockMode.update)
+    if (oids?.role !== undefined) nameKey(this.#sink, everySchema, oids.role, LockMode.update)
   }
 
   storedNames(names: StoredNames, action: 'stores' | 'removes'): void {

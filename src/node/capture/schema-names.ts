@@ -144,6 +144,20 @@ export const generatedNames = ({ statement, kind, objects, constraints = [] }: J
   }
 }
 
+/** The OIDs that a command has assigned, as names. Two nodes may assign the same one, and only one object can keep it. */
+export interface AssignedOids {
+  readonly objects: readonly string[]
+  readonly role: string | undefined
+}
+
+/** Reads the OIDs that other nodes must adopt (catalog/sql/ddl/oid-lists.sql). */
+export const assignedOids = ({ settings }: Statement): AssignedOids => ({
+  objects: (JSON.parse(settings['allwrite.objects'] ?? '[]') as [number, number][]).map(
+    ([catalog, oid]) => `\0oid ${catalog} ${oid}`,
+  ),
+  role: 'allwrite.role_oid_certified' in settings ? `\0oid ${settings['allwrite.role_oid']}` : undefined,
+})
+
 export const schemaNames = (change: JournaledChange, implied = generatedNames(change)): SchemaNames => {
   const { statement, kind, objects, tables } = change
   const { role, settings } = statement

@@ -47,7 +47,7 @@ import { identifierColumns, rejectTemporaryNames } from '../catalog/object-ident
 import { describeStatement, mayNeedValidIndex } from '../catalog/describe-ddl.ts'
 import { isCommandTable, type FootprintBuilder } from './footprint.ts'
 import type { RecordKeys } from './keys.ts'
-import { roleNames, schemaNames } from './schema-names.ts'
+import { assignedOids, roleNames, schemaNames } from './schema-names.ts'
 import { columnText, type CapturedStatement } from './statement-row.ts'
 import { anyNames, namesInValue, removedNames, type StoredNames } from './stored-names.ts'
 
@@ -469,7 +469,7 @@ class Translator implements FrameReader {
     const { keys } = this.#options
     // A concurrent write to these tables could make the statement fail or change its result.
     for (const table of tables) keys.truncate(table)
-    keys.schema(schemaNames(captured))
+    keys.schema(schemaNames(captured), assignedOids(statement))
     keys.storedNames(removedNames(captured), 'removes')
     if (captured.storesNames) {
       this.#hasNewNamingTypes = true

@@ -20,6 +20,7 @@ import { permanentSecret, type ClusterSecrets } from '../../core/secrets.ts'
 import { exportDirectory, exportPrefix } from './bulk-loads.ts'
 import { releaseMembersSql } from './extension-members.ts'
 import { applyMark, hiddenWriteState } from './hidden-writes.ts'
+import { identifierTypes } from './object-identifiers.ts'
 import { sqlFile } from './sql-file.ts'
 import { rawBuiltinsSql, moveBuiltinSql } from './sql/builtins.ts'
 import { copySchemaPrefix, ddlSql, impliedNamesSql, sharedCatalogs } from './sql/ddl/ddl.ts'
@@ -136,6 +137,8 @@ export const installSchema = async (
     sqlFile('catalog/sql/apply/owners.sql', { applyMark }),
     sqlFile('catalog/sql/apply/live-rows.sql'),
     sqlFile('catalog/sql/ddl/oids.sql'),
+    sqlFile('catalog/sql/ddl/oid-lists.sql', { copySchemaPrefix }),
+    sqlFile('catalog/sql/apply/renumber.sql', { identifierTypes: identifierTypes.join() }),
     sqlFile('catalog/sql/ddl/decoding-exclusion.sql', { quietOrigins }),
     sqlFile('catalog/sql/capture/hidden-writes.sql', { applyMark, hiddenWriteState }),
     sqlFile('catalog/sql/capture/exact-output.sql'),

@@ -1,4 +1,4 @@
-/** New objects have the same OIDs on every node, or else the server logs the difference. */
+/** New objects have the same OIDs on every node, wherever the servers' counters stand. */
 // test:full only: too slow for every commit.
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
@@ -7,45 +7,150 @@ import { replicateTransaction, startPair, transact, type TestNode, type TestPair
 let pair: TestPair
 let home: TestNode
 let other: TestNode
-let logged = 0
 
 before(async () => {
   pair = await startPair()
   ;[home, other] = pair.nodes
-  await other.agent.query('SET client_min_messages = log')
-  other.agent.on('notice', ({ message }) => void (logged += Number(message?.includes('different OID on this node'))))
 })
 after(() => pair.close())
 
 const everywhere = async (...statements: string[]): Promise<void> =>
   replicateTransaction(home, await transact(home.user, statements), other)
 
-const oidsOf = async ({ agent }: TestNode): Promise<unknown> =>
-  (
-    await agent.query(`SELECT oid, relname FROM pg_class WHERE relnamespace = 'public'::regnamespace
-      UNION ALL SELECT oid, typname FROM pg_type WHERE typnamespace = 'public'::regnamespace
-      UNION ALL SELECT oid, proname FROM pg_proc WHERE pronamespace = 'public'::regnamespace ORDER BY 1`)
-  ).rows
+/** Lets the other server's counter overtake the origin's, as a crash does. */
+const skipOids = (): Promise<unknown> => other.agent.query('SELECT allwrite.consume_oids(8192)')
 
-test('tables, types and functions get the origin’s OIDs, and nothing is logged', async () => {
-  await everywhere('CREATE TABLE t (id serial PRIMARY KEY, mail text UNIQUE)', `CREATE TYPE mood AS ENUM ('good')`)
-  await everywhere('CREATE TYPE pair AS (a int)', 'CREATE DOMAIN positive AS int CHECK (VALUE > 0)')
-  await everywhere('CREATE FUNCTION f(mood) RETURNS int RETURN 1', 'CREATE TABLE copied AS SELECT * FROM t')
-  await everywhere('ALTER TABLE t ADD since date, ADD UNIQUE (since)', 'CREATE VIEW v AS SELECT id FROM t')
-  await everywhere('CREATE MATERIALIZED VIEW m AS SELECT mail FROM t', 'ALTER TABLE t ALTER since TYPE timestamp')
-  assert.deepEqual(await oidsOf(other), await oidsOf(home))
-  assert.equal(logged, 0)
+/** These columns differ between any two servers. */
+const localColumns = '{relfilenode, relpages, reltuples, relallvisible, relallfrozen, relfrozenxid, relminmxid}'
+
+/** Matches the rows about the agent's triggers. */
+const localRowsSql = `SELECT string_agg(format('"tgname": "%s"|"objid": "%s", "classid": "%s"', tgname, oid, tableoid), '|') AS pattern
+  FROM pg_trigger WHERE tgname ~ 'allwrite'`
+
+/** Returns the catalog rows that have been written since the installation, except those of built-in objects and the local ones. */
+const catalogsOf = async ({ agent }: TestNode): Promise<string[]> => {
+  const local = new RegExp(
+    `"oid": "(?:1[0-5])?\\d{1,3}"|"oid": "\\d{4}"|${(await agent.query(localRowsSql)).rows[0].pattern}`,
+  )
+  const { rows: catalogs } = await agent.query('SELECT unnest(allwrite.watched_catalogs())::regclass::text AS name')
+  const all: string[] = []
+  for (const { name } of catalogs) {
+    const { rows } = await agent.query<{ row: string }>(
+      `SELECT (to_jsonb(c) - $1::text[])::text AS row FROM ${name} c
+        WHERE age(xmin) < (SELECT age(xmin) FROM allwrite.installed)`,
+      [localColumns],
+    )
+    all.push(...rows.filter(({ row }) => !local.test(row)).map(({ row }) => `${name} ${row}`))
+  }
+  // The bytes of a constant may be signed or unsigned.
+  return all.map((row) => row.replaceAll(/ -(\d+)(?=[-\d ]* \])/g, (_, n) => ` ${256 - Number(n)}`)).toSorted()
+}
+
+const assertEqualCatalogs = async (): Promise<void> => {
+  const [expected, actual] = await Promise.all([catalogsOf(home), catalogsOf(other)])
+  const only = (rows: string[], others: Set<string>): string[] => rows.filter((row) => !others.has(row)).slice(0, 2)
+  assert.ok(expected.length > 0)
+  assert.deepEqual(only(actual, new Set(expected)), only(expected, new Set(actual)))
+}
+
+const commands = (schema: string): string[] => [
+  `CREATE SCHEMA ${schema} CREATE TABLE inner_table (id serial PRIMARY KEY) CREATE VIEW inner_view AS SELECT id FROM inner_table`,
+  `SET LOCAL search_path = ${schema}`,
+  'CREATE TABLE t (id serial PRIMARY KEY, mail text UNIQUE CHECK (mail > $$$$), n int GENERATED ALWAYS AS IDENTITY)',
+  `CREATE TYPE mood AS ENUM ('good')`,
+  `ALTER TYPE mood ADD VALUE 'bad'`,
+  `CREATE TABLE felt (m mood DEFAULT 'bad', t int REFERENCES t, price numeric(10, 2), self regclass DEFAULT 'felt')`,
+  'CREATE TYPE pair AS (a int)',
+  'CREATE TYPE span AS RANGE (subtype = float8)',
+  'CREATE DOMAIN positive AS int CHECK (VALUE > 0)',
+  'ALTER DOMAIN positive ADD CHECK (VALUE > 1)',
+  'CREATE FUNCTION f(mood) RETURNS int IMMUTABLE RETURN 1',
+  'CREATE TABLE copied AS SELECT * FROM t',
+  'CREATE TABLE alike (LIKE t INCLUDING ALL)',
+  `ALTER TABLE t ADD since date DEFAULT 'today', ADD UNIQUE (since)`,
+  'CREATE VIEW v AS SELECT id, t FROM t',
+  'CREATE MATERIALIZED VIEW m AS SELECT id FROM t',
+  'CREATE INDEX ON felt (f(m)) WHERE price > 0',
+  'ALTER TABLE alike ALTER n TYPE bigint',
+  'CREATE TABLE parted (id int PRIMARY KEY, t int REFERENCES t) PARTITION BY RANGE (id)',
+  'CREATE TABLE part PARTITION OF parted FOR VALUES FROM (0) TO (9)',
+  'CREATE INDEX ON parted (t)',
+  'CREATE FUNCTION noop() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RETURN NEW; END $$',
+  'CREATE TRIGGER noop BEFORE INSERT ON parted FOR EACH ROW WHEN (NEW.t > 0) EXECUTE FUNCTION noop()',
+  'CREATE POLICY own ON t USING (id > 0)',
+  'CREATE RULE never AS ON DELETE TO copied DO INSTEAD NOTHING',
+  'CREATE STATISTICS stats ON id, mail FROM t',
+  'CREATE OPERATOR === (function = int4eq, leftarg = int, rightarg = int, commutator = ===, negator = !==)',
+  `CREATE COLLATION plain (locale = 'C')`,
+  'CREATE TEXT SEARCH CONFIGURATION words (copy = english)',
+  `ALTER DEFAULT PRIVILEGES IN SCHEMA ${schema} GRANT SELECT ON TABLES TO bob`,
+  'CREATE FUNCTION makes() RETURNS int LANGUAGE plpgsql AS $$ BEGIN CREATE TABLE nested (a int); RETURN 1; END $$',
+  'CREATE TABLE outer_table AS SELECT makes()',
+]
+
+test('objects of all kinds get the origin’s OIDs', async () => {
+  await everywhere(...commands('level'))
+  await assertEqualCatalogs()
 })
 
-test('a mismatch is logged if something else takes an OID during a command', async () => {
+test('they also do on a server whose counter is ahead, and they work there', async () => {
+  await skipOids()
+  await everywhere(...commands('ahead'))
+  await assertEqualCatalogs()
+  await other.user.query('BEGIN; INSERT INTO ahead.t (id, n) OVERRIDING SYSTEM VALUE VALUES (1, 1)')
+  await other.user.query(`UPDATE ahead.t SET mail = repeat(md5('a'), 9); INSERT INTO ahead.parted VALUES (1, 1)`)
+  const { rows } = await other.user.query('INSERT INTO ahead.felt (t) VALUES (1) RETURNING m, self::text')
+  assert.deepEqual(rows, [{ m: 'bad', self: 'ahead.felt' }])
+  await assert.rejects(other.user.query('INSERT INTO ahead.felt (t) VALUES (2)'), { code: '23503' })
+  await other.user.query('ROLLBACK')
+})
+
+test('the objects of extensions get the origin’s OIDs', async () => {
+  for (const name of ['citext', 'unaccent', 'postgres_fdw', 'bloom', 'pg_buffercache']) {
+    await skipOids()
+    await everywhere(`CREATE EXTENSION ${name}`)
+  }
+  await assertEqualCatalogs()
+})
+
+test('the OIDs are equal if something else takes one during a command, on either node', async () => {
   await everywhere(
-    'CREATE TABLE two (a int, b int)',
     `CREATE FUNCTION takes_one(a int) RETURNS int IMMUTABLE LANGUAGE sql
        AS $$ SELECT a + 0 * (pg_nextoid('pg_class', 'oid', 'pg_class_oid_index') IS NULL)::int $$`,
   )
-  // Only one server has a row for which the index function runs.
-  await other.agent.query('INSERT INTO public.two VALUES (1, 1)')
-  await everywhere('ALTER TABLE two ADD EXCLUDE (takes_one(a) WITH =), ADD UNIQUE (b)')
-  assert.notDeepEqual(await oidsOf(other), await oidsOf(home))
-  assert.equal(logged, 1)
+  for (const [index, node] of pair.nodes.entries()) {
+    await home.agent.query('SELECT allwrite.consume_oids(100000)')
+    await everywhere(`CREATE TABLE two${index} (a int, b int, c int)`)
+    // Only one server has a row for which the index function runs.
+    await node.agent.query(`INSERT INTO public.two${index} VALUES (1, 1)`)
+    await everywhere(`ALTER TABLE two${index} ADD EXCLUDE (takes_one(a) WITH =), ADD UNIQUE (b), ADD UNIQUE (c)`)
+  }
+  await assertEqualCatalogs()
+})
+
+test('an agent’s trigger gives up its OID, and any other object makes the replay fail', async () => {
+  await everywhere('CREATE TABLE watched (a int)')
+  const trigger = await transact(home.user, ['CREATE TRIGGER x AFTER INSERT ON watched EXECUTE FUNCTION level.noop()'])
+  const oidOf = async ({ agent }: TestNode, sql: string): Promise<string> => (await agent.query(sql)).rows[0].oid
+  const take = (catalog: string, from: string, to: string): Promise<unknown> =>
+    other.agent.query(`SELECT allwrite.renumber(jsonb_build_object($1::regclass::oid, $2::jsonb), false)`, [
+      catalog,
+      { [from]: Number(to) },
+    ])
+  await take(
+    'pg_trigger',
+    await oidOf(other, `SELECT oid FROM pg_trigger WHERE tgrelid = 'public.watched'::regclass`),
+    await oidOf(home, `SELECT oid FROM pg_trigger WHERE tgname = 'x'`),
+  )
+  await replicateTransaction(home, trigger, other)
+  await assertEqualCatalogs()
+
+  await other.agent.query('CREATE SCHEMA squatter')
+  const schema = await transact(home.user, ['CREATE SCHEMA wanted'])
+  await take(
+    'pg_namespace',
+    await oidOf(other, `SELECT 'squatter'::regnamespace::oid`),
+    await oidOf(home, `SELECT 'wanted'::regnamespace::oid`),
+  )
+  await assert.rejects(replicateTransaction(home, schema, other), /because squatter has it on this node/)
 })

@@ -10,17 +10,11 @@ const epoch = 2 ** 32
 let pair: TestPair
 let origin: TestNode
 let other: TestNode
-let mismatches = 0
 
 before(async () => {
-  pair = await startPair({ xid: epoch - 200, oid: epoch - 1500 })
+  pair = await startPair({ xid: epoch - 200, oid: epoch - 4000 })
   ;[origin, other] = pair.nodes
   for (const { agent } of pair.nodes) await agent.query('SELECT allwrite.scan_reused_xids()')
-  await other.agent.query('SET client_min_messages = log')
-  other.agent.on(
-    'notice',
-    ({ message }) => void (mismatches += Number(message?.includes('different OID on this node'))),
-  )
 })
 after(() => pair.close())
 
@@ -50,20 +44,19 @@ test('DDL and triggers work while frozen catalog rows appear to be in the future
 
 test('relations get the same names and OIDs on both nodes before, across and after OID wraparound', async () => {
   const remaining = epoch - (await numberOf(origin, 'allwrite.consume_oids(1)'))
-  assert.ok(remaining > 100 && remaining < 1500)
-  // The first command of a transaction skips at least 64 OIDs, later ones 16. This one takes 80 and straddles the wraparound.
-  const columns = Array.from({ length: 20 }, (_, i) => `c${i} int NOT NULL UNIQUE`).join(', ')
+  assert.ok(remaining > 210 && remaining < 4000)
+  // The command begins in the last block but one, skips 16 OIDs as a later command of its transaction, takes 250 and straddles the wraparound.
+  await origin.agent.query('SELECT allwrite.use_oid_blocks(6)')
+  const columns = Array.from({ length: 80 }, (_, i) => `c${i} int NOT NULL UNIQUE`).join(', ')
   await everywhere(
-    `SELECT set_config('allwrite.led_oid', '0', true), allwrite.consume_oids(${remaining - 50})`,
+    `SELECT set_config('allwrite.led_oids', '{}', true), allwrite.consume_oids(${remaining - 210})`,
     `CREATE TABLE across (id serial PRIMARY KEY, ${columns})`,
   )
-  assert.ok((await numberOf(origin, `'public.across'::regclass::oid`)) > epoch - 50)
-  assert.ok((await numberOf(origin, `'public.across_c19_key'::regclass::oid`)) < 2 ** 31)
+  assert.ok((await numberOf(origin, `'public.across'::regclass::oid`)) > epoch - 210)
+  assert.ok((await numberOf(origin, `'public.across_c79_key'::regclass::oid`)) < 2 ** 31)
   await everywhere('CREATE TABLE later (id serial PRIMARY KEY)')
   await everywhere('ALTER TABLE t ADD mail text UNIQUE', 'ALTER TABLE later ADD UNIQUE (id)')
   assert.deepEqual(await relationsOf(other), await relationsOf(origin))
-  assert.equal(mismatches, 0)
-  assert.equal(await numberOf(other, 'allwrite.consume_oids(1)'), await numberOf(origin, 'allwrite.consume_oids(1)'))
 })
 
 test('own_write recognizes subtransactions on both sides of the epoch boundary, and no frozen row', async () => {

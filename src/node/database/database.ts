@@ -13,6 +13,7 @@
  */
 import { join } from 'node:path'
 import type pg from 'pg'
+import { clusterVersions } from '../../core/cluster-version.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { firstDatabase, nodeName, type DatabaseId, type Position } from '../../core/ids.ts'
 import type { WritesetRecord } from '../../core/writeset.ts'
@@ -181,7 +182,10 @@ async function openCore(context: DatabaseContext, identity: DatabaseIdentity): P
   const followClusterVersion = async (): Promise<void> => {
     const current = context.clusterVersion()
     if (current === clusterVersion) return
-    await enableFormats(admin, current)
+    // Earlier releases may have given the latest objects different OIDs.
+    if (clusterVersion < clusterVersions['0.6.0'] && current >= clusterVersions['0.6.0'])
+      await admin.query('SELECT allwrite.pass_local_oids()')
+    await enableFormats(admin, current, node)
     clusterVersion = current
   }
   return { context, identity, user, admin, query, numbers, localSessions, schema, state, onLost, followClusterVersion }

@@ -74,6 +74,7 @@ const createTemplatePreparer = (base: Omit<DatabaseContext, 'onCommands'>): (() 
     if (isPrepared || base.clusterVersion() < clusterVersions['0.5.0']) return
     const { server, features, agentSecret } = base
     await installInTemplate1(server, features, { agentSecret, originalSecret: base.secrets().originalSecret })
+    if (base.clusterVersion() >= clusterVersions['0.6.0']) await base.query('SELECT allwrite.pass_local_oids()')
     isPrepared = true
   }
 }

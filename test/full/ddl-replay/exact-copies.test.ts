@@ -347,21 +347,13 @@ test('the types and functions of an extension have the same OIDs on all nodes', 
   const oids = [
     `select 'citext'::regtype::oid, 'hstore[]'::regtype::oid, 'earth'::regtype::oid, 'hstore_hash_extended'::regproc::oid`,
   ]
-  // Another session, such as autovacuum, may take an OID during a command.
-  await until(
-    'the OIDs are equal',
-    async () => {
-      await onNode(1, [
-        emptySchema,
-        'create extension citext; create extension earthdistance cascade',
-        `create extension hstore version '1.4'`,
-        'alter extension hstore update',
-      ])
-      assert.deepEqual(await onNode(2, oids), await onNode(1, oids))
-      return true
-    },
-    { msMax: 30_000 },
-  )
+  await onNode(1, [
+    emptySchema,
+    'create extension citext; create extension earthdistance cascade',
+    `create extension hstore version '1.4'`,
+    'alter extension hstore update',
+  ])
+  assert.deepEqual(await onNode(2, oids), await onNode(1, oids))
   await assertHealthy()
 })
 

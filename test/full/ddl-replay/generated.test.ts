@@ -5,14 +5,17 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import type pg from 'pg'
 import { createRandom, testSeed, type Random } from '#core/testing/random.ts'
+import { withClient } from '#testing/client.ts'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
-import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
+import { assertAllEqual, assertSameCatalogs, assertSameOids } from '#testing/equality.ts'
 import { fieldsOf } from '#testing/errors.ts'
 import { numberFromEnv } from '#testing/wait.ts'
 import { scenariosFor } from './commands.ts'
 import { sessionState, setUp } from './sessions.ts'
 
 const committedMin = numberFromEnv('ALLWRITE_TEST_DDL', 2000)
+
+const skipOids = `SELECT count(pg_nextoid('pg_transform', 'oid', 'pg_transform_oid_index')) FROM generate_series(1, 200000)`
 
 const isDdl = (sql: string): boolean => !/^(?:INSERT|ANALYZE|TRUNCATE)/.test(sql)
 
@@ -80,7 +83,10 @@ test(
     }
 
     const runRound = async (round: number): Promise<void> => {
-      const client = await cluster.connect(1 + random.int(3))
+      const origin = 1 + random.int(3)
+      // One of the other nodes has passed the origin's OIDs, and must renumber what it replays.
+      await withClient(cluster.urlOf(1 + (origin % 3)), (ahead) => ahead.query(skipOids))
+      const client = await cluster.connect(origin)
       await client.query(`SET allwrite.consistency = 'cluster'`)
       const state = sessionState(random)
       context.diagnostic(`round ${round}: ${state.join('; ')}`)
@@ -89,6 +95,7 @@ test(
       const scenarios = scenariosFor(random, `r${round}`, superuser)
       for (const { create, alter } of scenarios) await run(client, [...create, ...alter])
       await assertSameCatalogs(cluster)
+      await assertSameOids(cluster)
       await assertAllEqual(cluster)
       // Equal nodes must pass a verification, whatever objects they have.
       await cluster.command(['verify', '--fast'], 300_000)

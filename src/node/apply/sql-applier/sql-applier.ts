@@ -21,7 +21,7 @@ import { openApplySession } from './apply-session.ts'
 import type { ReadChunks } from '../batch.ts'
 import type { WaivedChecks } from './check-bypass.ts'
 import { createRecordSteps, type Changes } from './record-steps.ts'
-import { createRemedies } from './remedies.ts'
+import { createRemedies, isOidError } from './remedies.ts'
 import type { Settings, TableMetadata } from './steps.ts'
 import { createWaivers } from './waivers.ts'
 
@@ -229,7 +229,7 @@ export const createSqlApplier = async (options: SqlApplierOptions): Promise<SqlA
             return await attempt(position, records, waivers.waived, remedies.limits)
           } catch (error) {
             if (!(await remedies.tryNext(error)) && !waivers.add(error)) throw error
-            options.onRetry(position, error as Error)
+            if (!isOidError(error)) options.onRetry(position, error as Error)
           }
         }
       }),

@@ -20,6 +20,7 @@ import {
 } from '../../../postgres/index.ts'
 import { ageDataDir, type Age } from '../../../postgres/testing/age-data-dir.ts'
 import { openLoad } from '../../apply/sql-applier/load-steps.ts'
+import { isOidError } from '../../apply/sql-applier/remedies.ts'
 import { tableOf } from '../../apply/sql-applier/row-sql.ts'
 import { linesOf, readDataMessages } from '../bulk-loads.ts'
 import { createCheckBypass } from '../../apply/sql-applier/check-bypass.ts'
@@ -56,7 +57,7 @@ export interface TestPair {
  * Starts two servers that are copies of one template with schema `allwrite`.
  * @param age moves the template's counters forward first
  */
-export const startPair = async (age?: Age): Promise<TestPair> => {
+export const startPair = async (age?: Age, extraSettings: Readonly<Record<string, string>> = {}): Promise<TestPair> => {
   await loadParser()
   const folder = mkdtempSync(join(tmpdir(), 'catalog-'))
   const runtime = runtimeDir(folder)
@@ -71,7 +72,7 @@ export const startPair = async (age?: Age): Promise<TestPair> => {
       dataDir: join(folder, name),
       socketDir: runtime,
       port,
-      settings,
+      settings: { ...settings, ...extraSettings },
       logFile: join(folder, `${name}.log`),
     })
   const connect = async (port: number, user: string): Promise<Client> => {
@@ -108,6 +109,7 @@ export const startPair = async (age?: Age): Promise<TestPair> => {
       connect(port, 'bob'),
     ])
     await agent.query('SET session_replication_role = replica; SET search_path = pg_catalog')
+    await agent.query('SELECT allwrite.use_oid_blocks($1)', [port - 5430])
     return { agent, user, bob }
   }
   const nodes: [TestNode, TestNode] = [await open(5431), await open(5432)]
@@ -159,14 +161,27 @@ const replicatedStatements = async (node: TestNode, xid: string | null): Promise
 
 /** Replicates a transaction's statements, and the rows of `allwrite.sequence`, to the other node. */
 export const replicateTransaction = async (from: TestNode, xid: string | null, to: TestNode): Promise<void> => {
-  const journaledStatements = await replicatedStatements(from, xid)
+  const statements = await replicatedStatements(from, xid)
+  await replay(from, statements, to, {}).catch((error: unknown) => {
+    if (!isOidError(error)) throw error
+    return replay(from, statements, to, { 'allwrite.renumber': 'on' })
+  })
+}
+
+const replay = async (
+  from: TestNode,
+  journaledStatements: readonly JournaledStatement[],
+  to: TestNode,
+  overrides: Readonly<Record<string, string>>,
+): Promise<void> => {
   const bypass = createCheckBypass(to.agent)
   await to.agent.query('BEGIN')
   try {
     for (const sql of applyPreamble) await to.agent.query(sql)
     for (const { statement, exported } of journaledStatements) {
       if (exported === undefined) {
-        for (const sql of statementsFor(statement)) await to.agent.query(sql)
+        for (const sql of statementsFor({ ...statement, settings: { ...statement.settings, ...overrides } }))
+          await to.agent.query(sql)
         continue
       }
       await bypass.begin(tableOf(exported.load), new Set(['checks', 'generated', 'partition']))

@@ -72,7 +72,10 @@ export const createStartBuild =
         `SET session_replication_role = replica; SET default_transaction_read_only = off; SET search_path = pg_catalog;
          SET deadlock_timeout = '${deadlockMs}ms'; SET allwrite.applying = on`,
       )
-      const { rows } = await client.query<{ pid: number }>('SELECT pg_catalog.pg_backend_pid() AS pid')
+      // The index gets a local OID, which no other node must assign (catalog/sql/ddl/oids.sql).
+      const { rows } = await client.query<{ pid: number }>(
+        'SELECT pg_catalog.pg_backend_pid() AS pid, allwrite.enter_local_oids()',
+      )
       if (author !== undefined) await become(client, author)
       // Use the extended protocol, so that the server itself rejects a second statement.
       const text: pg.QueryConfig & { readonly queryMode: string } = { text: sql, queryMode: 'extended' }

@@ -251,7 +251,7 @@ BEGIN
   SELECT pg_catalog.jsonb_object_agg(name, pg_catalog.current_setting(name, true)) INTO saved FROM pg_catalog.jsonb_object_keys(settings) AS name;
   PERFORM allwrite.adopt_setting(s.key, s.value, true) FROM pg_catalog.jsonb_each_text(settings) s
    WHERE (s.value OPERATOR(pg_catalog.=) pg_catalog.current_setting(s.key, true)) IS NOT TRUE;
-  IF settings OPERATOR(pg_catalog.?) 'allwrite.first_oid' THEN PERFORM allwrite.reach_oid((settings OPERATOR(pg_catalog.->>) 'allwrite.first_oid')::pg_catalog.int8); END IF;
+  IF settings OPERATOR(pg_catalog.?) 'allwrite.first_oid' THEN PERFORM allwrite.prepare_oids(settings); END IF;
   IF statement OPERATOR(pg_catalog.~*) '\muser\M.*\mmapping\M|\msubscription\M' THEN
     -- The options contain passwords, so an error must reveal neither the statement nor its context.
     PERFORM pg_catalog.set_config('log_min_error_statement', 'panic', true);
@@ -276,7 +276,7 @@ BEGIN
     PERFORM allwrite.adopt_label_oids(enum::pg_catalog.regtype, labels, (settings OPERATOR(pg_catalog.->>) 'allwrite.label_oids')::pg_catalog.oid[]);
   END IF;
   IF new_role IS NOT NULL THEN
-    PERFORM allwrite.adopt_role_oid(pg_catalog.to_regrole(new_role), (settings OPERATOR(pg_catalog.->>) 'allwrite.role_oid')::pg_catalog.oid);
+    PERFORM allwrite.adopt_oids_of_role(pg_catalog.to_regrole(new_role), settings);
   END IF;
   IF settings OPERATOR(pg_catalog.?) 'allwrite.oids' THEN
     PERFORM allwrite.compare_oids((settings OPERATOR(pg_catalog.->>) 'allwrite.first_oid')::pg_catalog.oid, settings OPERATOR(pg_catalog.->>) 'allwrite.oids');
@@ -285,6 +285,7 @@ BEGIN
     PERFORM allwrite.name_as_at_home((settings OPERATOR(pg_catalog.->>) 'allwrite.first_oid')::pg_catalog.oid,
       ARRAY(SELECT pg_catalog.json_array_elements_text((settings OPERATOR(pg_catalog.->>) 'allwrite.made')::pg_catalog.json)));
   END IF;
+  IF settings OPERATOR(pg_catalog.?) 'allwrite.objects' THEN PERFORM allwrite.adopt_oids(settings); END IF;
   PERFORM allwrite.adopt_setting(s.key, s.value, true) FROM pg_catalog.jsonb_each_text(saved) s
    WHERE (s.value OPERATOR(pg_catalog.=) pg_catalog.current_setting(s.key, true)) IS NOT TRUE;
 END $$;

@@ -259,6 +259,7 @@ END $$;
 CREATE OR REPLACE FUNCTION allwrite.account_for_statement(statement text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
+  IF statement ~* '^\s*create\s+(role|user|group)\s' THEN PERFORM allwrite.move_new_role(); END IF;
   IF statement !~* '\mreassign\M.*\mowned\M|\mevent\M.*\mtrigger\M' THEN RETURN; END IF;
   PERFORM allwrite.reject_catalog_write(nullif(current_setting('allwrite.earlier_write', true), ''));
   PERFORM allwrite.reject_catalog_write('catalog ' || c) FROM unnest(allwrite.directly_written_catalogs()) c

@@ -29,22 +29,25 @@ RETURN allwrite.may_spell(statement, '[''$](?:[][(){},"\s\d:.+/-]|infinity|epoch
 DROP FUNCTION IF EXISTS allwrite.journal_defaults(text, oid[], name[], jsonb);
 CREATE OR REPLACE FUNCTION allwrite.journal_defaults(statement text, actor text, relations oid[], removed name[], settings jsonb) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp @setExact@ AS $$
-DECLARE dated boolean := allwrite.names_moment(statement); since bigint; command text;
+DECLARE dated boolean := allwrite.names_moment(statement); since bigint; command text; oids jsonb;
 BEGIN
   IF NOT dated AND removed = '{}' THEN RETURN; END IF;
   since := allwrite.last_checkpoint();
-  FOR command IN
-    SELECT format('ALTER TABLE ONLY %I.%I ALTER %I SET DEFAULT %s', n.nspname, c.relname, a.attname, pg_get_expr(d.adbin, d.adrelid))
+  FOR command, oids IN
+    SELECT format('ALTER TABLE ONLY %I.%I ALTER %I SET DEFAULT %s', n.nspname, c.relname, a.attname,
+      pg_get_expr(d.adbin, d.adrelid)),
+           allwrite.oid_list(d.oid::bigint - 1, d.oid::bigint) || jsonb_build_object('allwrite.first_oid', d.oid::text)
       FROM pg_attrdef d JOIN pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum
         JOIN pg_class c ON c.oid = d.adrelid JOIN pg_namespace n ON n.oid = c.relnamespace
      WHERE d.adrelid = ANY (relations) AND a.attgenerated = '' AND c.relpersistence <> 't' AND allwrite.written_after(d.xmin, d.cmin, since)
        AND (a.attname = ANY (removed) OR dated AND allwrite.has_clock_constant(d.adbin::text))
     UNION ALL
-    SELECT format('ALTER DOMAIN %I.%I SET DEFAULT %s', n.nspname, t.typname, pg_get_expr(t.typdefaultbin, 0))
+    SELECT format('ALTER DOMAIN %I.%I SET DEFAULT %s', n.nspname, t.typname, pg_get_expr(t.typdefaultbin, 0)), '{}'
       FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace
      WHERE dated AND statement ~* '\mdomain\M' AND t.typtype = 'd' AND n.oid <> pg_my_temp_schema()
        AND allwrite.written_after(t.xmin, t.cmin, since) AND allwrite.has_clock_constant(t.typdefaultbin::text) LOOP
-    PERFORM allwrite.journal(command, actor, settings || '@exact@'::jsonb || '{"search_path": "pg_catalog", "array_nulls": "on", "transform_null_equals": "off"}', '{}', 'value');
+    PERFORM allwrite.journal(command, actor, settings || oids || '@exact@'::jsonb
+      || '{"search_path": "pg_catalog", "array_nulls": "on", "transform_null_equals": "off"}', '{}', 'value');
   END LOOP;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.journal_defaults(text, text, oid[], name[], jsonb) FROM PUBLIC;

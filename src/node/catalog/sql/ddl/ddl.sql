@@ -127,10 +127,8 @@ BEGIN
   IF allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL THEN PERFORM allwrite.await_decoding(); END IF;
   PERFORM allwrite.before_command(tg_tag, context);
   IF tg_tag IN ('ALTER SEQUENCE', 'ALTER TABLE') THEN PERFORM allwrite.before_alter(tg_tag, context || current_query()); END IF;
-  IF (tg_tag LIKE 'CREATE %' AND current_query() !~* '\mtemp(orary)?\M'
-      OR tg_tag IN ('ALTER TABLE', 'ALTER EXTENSION', 'SELECT INTO', 'IMPORT FOREIGN SCHEMA'))
-     AND allwrite.may_skip_oids(context) THEN
-    PERFORM allwrite.lead_oids();
+  IF allwrite.may_skip_oids(context) THEN
+    PERFORM allwrite.begin_oids(tg_tag, tg_tag NOT LIKE 'CREATE %' OR current_query() !~* '\mtemp(orary)?\M');
   END IF;
   -- An extension's script writes to tables that have no trigger yet. REINDEX may commit.
   IF tg_tag IN ('CREATE EXTENSION', 'ALTER EXTENSION') THEN
@@ -177,8 +175,10 @@ BEGIN
     INSERT INTO allwrite.command_count AS c VALUES (allwrite.raw_pg_current_xact_id(), counted, 1) ON CONFLICT (xid, source) DO UPDATE SET started = c.started + 1;
   END IF;
   IF tag = 'ALTER TABLE' THEN PERFORM allwrite.note_string_source(statement); END IF;
-  -- Idle nodes have level counters. Without this offset, enums that they create at the same time would conflict (enum-labels.sql).
-  IF tag = 'CREATE TYPE' AND allwrite.may_skip_oids(context) THEN PERFORM allwrite.consume_oids(1 + extract(microseconds FROM clock_timestamp())::bigint % 1000); END IF;
+  -- Idle nodes have level counters. Without blocks or this offset, enums that they create at the same time would
+  -- conflict (enum-labels.sql).
+  IF tag = 'CREATE TYPE' AND allwrite.may_skip_oids(context) AND allwrite.own_oid_slot() IS NULL
+    THEN PERFORM allwrite.consume_oids(1 + extract(microseconds FROM clock_timestamp())::bigint % 1000); END IF;
   IF tag = 'DROP OWNED' THEN PERFORM allwrite.empty_owned_large_objects(statement); END IF;
 END $$;
 
@@ -420,8 +420,6 @@ BEGIN
     facts := facts || '{"scans": true}';
   END IF;
   PERFORM allwrite.journal(statement, actor, settings || allwrite.first_oid(), tables, CASE WHEN created <> '{}' THEN 'create table' ELSE lower(tag) END, objects, facts || coalesce(origin_only, '{}'));
-  -- The recorded OID applies only to this command.
-  IF current_setting('allwrite.led_oid', true) <> '' THEN PERFORM set_config('allwrite.led_oid', '0', true); END IF;
   IF allwrite.may_rename(tag, statement) THEN PERFORM allwrite.lock_for_rename(statement); END IF;
   PERFORM allwrite.journal_defaults(statement, actor, relations, ARRAY(SELECT jsonb_array_elements_text(origin_only -> 'nullDefaults')), settings);
   IF tag IN ('ALTER TABLE', 'ALTER TYPE') THEN PERFORM allwrite.journal_missing(relations); END IF;

@@ -149,6 +149,9 @@ BEGIN
   GRANT SELECT ON allwrite.refreshed_rows TO PUBLIC;
   CREATE VIEW allwrite.refreshed_query AS SELECT * FROM allwrite.refreshed_rows;
   PERFORM allwrite.swap_queries(target);
+  -- The view may get a new TOAST table. Its OID must be one that the origin has passed, or else a local one (oids.sql).
+  IF allwrite.oid_distance(allwrite.consume_oids(1), last_oid) >= 2147483648 THEN PERFORM allwrite.enter_local_oids();
+    END IF;
   PERFORM allwrite.refresh_staged(target, concurrent);
   PERFORM allwrite.swap_queries(target);
   DROP VIEW allwrite.refreshed_query;

@@ -1,18 +1,13 @@
 /**
- * Gives tables, types and functions the same OIDs on all nodes. Drivers cache types by OID across all connections to a
- * database, audit triggers store `tg_relid`, and queues lock a table's OID. With different OIDs, each of these would
- * refer to another object on another node.
+ * Gives new objects the same OIDs on all nodes (ADR 112). This file steers the servers' counters, so that a replay
+ * usually takes the origin's OIDs by itself. oid-lists.sql checks the result, and corrects it.
  *
- * PostgreSQL assigns OIDs from a counter, and they cannot be chosen. The origin node therefore first advances its
- * counter past the likely position of the others, and records the OID at which the command began. The other nodes
- * advance to that OID before the replay, and get the same OIDs. The lead must cover all other uses of OIDs (temporary
- * tables, TOAST values). A node that is already further ahead assigns different OIDs and reports this in its server
- * log.
- *
- * - A transaction's first command skips 1024 OIDs, which takes 2 ms and covers a few hundred temporary tables on
- *   another node. Later commands skip 16.
- * - Soon after another schema change the lead is smaller, because the counters were level then and take time to drift
- *   apart. It is 64, plus 5 per elapsed ms.
+ * - The OIDs are divided into blocks of 128, which belong to eight slots in turn. A command begins in a block of its
+ *   node's slot. Concurrent DDL, and the temporary objects of other nodes, therefore take different OIDs. The last slot
+ *   belongs to no node. It is for provisional OIDs, and for objects that each server creates by itself.
+ * - The origin first advances its counter past the likely position of the others, and records the OID at which the
+ *   command began. The other nodes advance to that OID before the replay. The lead is 16 OIDs, plus one for each ms
+ *   since the counters were last level, and at most 1024, which takes 2 ms.
  * - A node that is 500,000 or more OIDs behind does not catch up, because that would delay all later records by a
  *   second.
  * - The counter wraps around from 2^32 - 1 to 16384. After that, older objects have higher OIDs than new ones, so OIDs
@@ -45,6 +40,42 @@ LANGUAGE sql IMMUTABLE ROWS 1 BEGIN ATOMIC
 END;
 REVOKE ALL ON FUNCTION allwrite.oid_ranges(bigint, bigint) FROM PUBLIC;
 
+-- Has this node's number from cluster version 6 on. Before that, a node uses no blocks and journals no lists of OIDs.
+CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.oid_node (only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
+  node integer NOT NULL);
+REVOKE ALL ON allwrite.oid_node FROM PUBLIC;
+
+CREATE OR REPLACE FUNCTION allwrite.use_oid_blocks(node integer) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  INSERT INTO allwrite.oid_node (node) VALUES ($1) ON CONFLICT (only_row) DO UPDATE SET node = excluded.node
+$$;
+REVOKE ALL ON FUNCTION allwrite.use_oid_blocks(integer) FROM PUBLIC;
+
+CREATE OR REPLACE FUNCTION allwrite.own_oid_slot() RETURNS integer
+LANGUAGE sql STABLE RETURN (SELECT n.node % 7 FROM allwrite.oid_node n);
+REVOKE ALL ON FUNCTION allwrite.own_oid_slot() FROM PUBLIC;
+
+-- Consumes `lead` OIDs, and more until at least 48 remain in a block of the slot, unless that is NULL. Returns the
+-- last.
+CREATE OR REPLACE FUNCTION allwrite.enter_oid_block(slot integer, lead integer DEFAULT 1) RETURNS bigint
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE at bigint := allwrite.consume_oids(lead); used bigint := (at + 1 - slot * 128) % 1024;
+BEGIN
+  RETURN CASE WHEN used > 80 THEN allwrite.consume_oids(1024 - used) ELSE at END;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.enter_oid_block(integer, integer) FROM PUBLIC;
+
+-- Called before this server creates an object whose OID the other nodes do not adopt.
+CREATE OR REPLACE FUNCTION allwrite.enter_local_oids() RETURNS bigint
+LANGUAGE sql RETURN allwrite.enter_oid_block(CASE WHEN allwrite.own_oid_slot() IS NOT NULL THEN 7 END);
+REVOKE ALL ON FUNCTION allwrite.enter_local_oids() FROM PUBLIC;
+
+-- Called on all nodes after each has created objects with OIDs of its own, densely. Later commands on any node then
+-- leave those OIDs alone, even if a crash has put one counter 8,192 ahead.
+CREATE OR REPLACE FUNCTION allwrite.pass_local_oids() RETURNS bigint
+LANGUAGE sql RETURN allwrite.consume_oids(16384);
+REVOKE ALL ON FUNCTION allwrite.pass_local_oids() FROM PUBLIC;
+
 -- The Unix time in ms at which this node last skipped ahead or caught up with another node. A crash resets it.
 CREATE UNLOGGED SEQUENCE IF NOT EXISTS allwrite.oids_met;
 REVOKE ALL ON SEQUENCE allwrite.oids_met FROM PUBLIC;
@@ -58,7 +89,8 @@ REVOKE ALL ON FUNCTION allwrite.note_oids_met() FROM PUBLIC;
 -- Returns the number of OIDs to skip. If the clock was set back, the full lead is used.
 CREATE OR REPLACE FUNCTION allwrite.oid_lead() RETURNS integer
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-  SELECT CASE WHEN passed BETWEEN 0 AND 1024 THEN least(1024, 64 + 5 * passed) ELSE 1024 END::integer
+  SELECT CASE WHEN passed BETWEEN 0 AND 1024 THEN least(1024, CASE WHEN allwrite.own_oid_slot() IS NULL
+    THEN 64 + 5 * passed ELSE 16 + passed END) ELSE 1024 END::integer
     FROM (SELECT extract(epoch FROM clock_timestamp()) * 1000 - last_value AS passed FROM allwrite.oids_met) m
 $$;
 REVOKE ALL ON FUNCTION allwrite.oid_lead() FROM PUBLIC;
@@ -67,15 +99,28 @@ REVOKE ALL ON FUNCTION allwrite.oid_lead() FROM PUBLIC;
 CREATE OR REPLACE FUNCTION allwrite.may_skip_oids(context text) RETURNS boolean
 LANGUAGE sql IMMUTABLE RETURN strpos(context, E'\nextension script file "') = 0;
 
--- Called before a command that creates objects.
-CREATE OR REPLACE FUNCTION allwrite.lead_oids() RETURNS void
+-- Called before a command. allwrite.led_oids keeps the counter's position for each level of nested DDL.
+-- needs_lead: false if the command probably creates only temporary objects.
+DROP FUNCTION IF EXISTS allwrite.lead_oids();
+CREATE OR REPLACE FUNCTION allwrite.begin_oids(tag text, needs_lead boolean) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
-DECLARE is_first boolean := coalesce(current_setting('allwrite.led_oid', true), '') = '';
+DECLARE starts jsonb := nullif(current_setting('allwrite.led_oids', true), '');
+  depth text := current_setting('allwrite.ddl_depth'); at bigint;
 BEGIN
   -- Raises 39P03 unless an event trigger is the caller.
   PERFORM count(*) FROM pg_event_trigger_ddl_commands();
-  PERFORM set_config('allwrite.led_oid', allwrite.consume_oids(CASE WHEN is_first THEN allwrite.oid_lead() ELSE 16 END)::text, true);
-  IF is_first THEN PERFORM allwrite.note_oids_met(); END IF;
+  IF tag NOT LIKE 'CREATE %' AND tag NOT IN ('SELECT INTO', 'IMPORT FOREIGN SCHEMA', 'ALTER TABLE',
+    'ALTER FOREIGN TABLE', 'ALTER VIEW', 'ALTER MATERIALIZED VIEW',
+       'ALTER TYPE', 'ALTER DOMAIN', 'ALTER EXTENSION', 'ALTER PUBLICATION', 'ALTER DEFAULT PRIVILEGES',
+         'ALTER OPERATOR FAMILY') THEN
+    IF tag = 'REINDEX' THEN PERFORM allwrite.enter_local_oids(); END IF;
+    IF starts IS NOT NULL THEN PERFORM set_config('allwrite.led_oids', (starts - depth)::text, true); END IF;
+    RETURN;
+  END IF;
+  at := allwrite.enter_oid_block(allwrite.own_oid_slot(), CASE WHEN NOT needs_lead THEN 1 WHEN starts IS NULL
+    THEN allwrite.oid_lead() ELSE 16 END);
+  PERFORM set_config('allwrite.led_oids', (coalesce(starts, '{}') || jsonb_build_object(depth, at))::text, true);
+  IF needs_lead AND starts IS NULL THEN PERFORM allwrite.note_oids_met(); END IF;
 END $$;
 
 DROP FUNCTION IF EXISTS allwrite.made_behind(oid), allwrite.oids_from(oid);
@@ -90,6 +135,7 @@ $$;
 REVOKE ALL ON FUNCTION allwrite.created_relations(bigint, bigint) FROM PUBLIC;
 
 -- The number of relations, types and functions that this transaction created in that range, and the sum of their OIDs.
+-- Records below cluster version 6 have this instead of a list.
 CREATE OR REPLACE FUNCTION allwrite.created_oids(start bigint, stop bigint) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
   SELECT concat(count(*), ' ', sum(made.oid::bigint)) FROM allwrite.oid_ranges(start, stop) r, LATERAL (
@@ -100,11 +146,13 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = 
 $$;
 REVOKE ALL ON FUNCTION allwrite.created_oids(bigint, bigint) FROM PUBLIC;
 
--- Called after the command. Returns the first OID that it took, as settings for the replay on other nodes. PostgreSQL does not report what ALTER TABLE
+-- Called after the command. Returns the OIDs that it took, as settings for the replay on other nodes. PostgreSQL does
+-- not report what ALTER TABLE
 -- created, usually an index, or all that an extension needed: that took the next OID, unless another session was faster.
 CREATE OR REPLACE FUNCTION allwrite.first_oid() RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
-DECLARE led bigint := nullif(nullif(current_setting('allwrite.led_oid', true), ''), '0'); stop bigint; first bigint;
+DECLARE led bigint := nullif(current_setting('allwrite.led_oids', true), '')::jsonb ->>
+  current_setting('allwrite.ddl_depth'); stop bigint; first bigint;
 BEGIN
   IF led IS NULL THEN RETURN '{}'; END IF;
   stop := allwrite.consume_oids(1);
@@ -115,8 +163,11 @@ BEGIN
          allwrite.oid_ranges(led, stop) r
    WHERE o BETWEEN r.low AND r.high AND NOT c.in_extension AND c.classid <> 'pg_extension'::regclass ORDER BY allwrite.oid_distance(led, o::bigint) LIMIT 1;
   first := coalesce(first, CASE WHEN led = 4294967295 THEN 16384 ELSE led + 1 END);
-  RETURN jsonb_strip_nulls(jsonb_build_object('allwrite.first_oid', first::text, 'allwrite.oids', allwrite.created_oids(first - 1, stop),
-    'allwrite.made', (SELECT json_agg(relname ORDER BY nth)::text FROM allwrite.created_relations(led, stop))));
+  RETURN jsonb_strip_nulls(jsonb_build_object('allwrite.first_oid', first::text,
+    'allwrite.made', (SELECT json_agg(relname ORDER BY nth)::text FROM allwrite.created_relations(led, stop))))
+    || CASE WHEN allwrite.own_oid_slot() IS NULL
+      THEN jsonb_build_object('allwrite.oids', allwrite.created_oids(first - 1, stop))
+        ELSE allwrite.oid_list(led, stop) END;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.first_oid() FROM PUBLIC;
 
@@ -143,8 +194,7 @@ CREATE OR REPLACE FUNCTION allwrite.replayed_oid() RETURNS bigint
 LANGUAGE sql RETURN coalesce(nullif(current_setting('allwrite.replayed_oid', true), ''), set_config('allwrite.replayed_oid', allwrite.consume_oids(1)::text, true))::bigint;
 REVOKE ALL ON FUNCTION allwrite.replayed_oid() FROM PUBLIC;
 
--- Called after the replay. Starting at the same OID is not enough: on either node, any session can take an OID during
--- the command, as ANALYZE does for long values.
+-- Called after the replay of a record below cluster version 6, which has too little information for a correction.
 CREATE OR REPLACE FUNCTION allwrite.compare_oids(first oid, at_home text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
