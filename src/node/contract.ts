@@ -304,6 +304,12 @@ export const becameReadOnlyError = (
     hint: 'Leave the transaction in READ WRITE mode.',
   })
 
+export const unserializableReadError = (): AllwriteError =>
+  new AllwriteError('conflict', 'could not serialize access due to read/write dependencies among transactions', {
+    detail: 'Another node may have ordered a transaction before one whose changes this transaction has seen.',
+    hint: 'Retry the transaction, or run it on the cluster endpoint.',
+  })
+
 export const unpreparedConflict = (whyUnprepared: string): Conflict => ({
   table: '',
   key: undefined,

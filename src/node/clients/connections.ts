@@ -124,6 +124,7 @@ export class Connections {
     clients.set(pid, client)
     const connection: ConnectionService = {
       ...region,
+      admitSerializableRead: (early) => entered.sessions.submissions.admitSerializableRead(early),
       claimWriteNode: member.claimWriteNode,
       setPins: member.setPins,
       started: () => {

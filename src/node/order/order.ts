@@ -100,7 +100,16 @@ export interface Order
   openSubmissions(
     options: Omit<
       SubmissionsOptions,
-      'groups' | 'applied' | 'schemaSettled' | 'renew' | 'exempt' | 'everyone' | 'ownDdl' | 'remoteCommands' | 'node'
+      | 'groups'
+      | 'applied'
+      | 'schemaSettled'
+      | 'renew'
+      | 'exempt'
+      | 'everyone'
+      | 'ownDdl'
+      | 'remoteCommands'
+      | 'node'
+      | 'follow'
     >,
   ): Submissions
   /** Returns the next sequence number for a large transaction in this incarnation. */
@@ -253,6 +262,10 @@ export const createOrder = (options: OrderOptions): Order => {
         ownDdl,
         remoteCommands,
         everyone: participants,
+        follow(see) {
+          watchers.add(see)
+          return { after: toPosition(Math.max(read, start)), stop: () => void watchers.delete(see) }
+        },
         renew: (record) => certifier.renew(record),
         exempt: (record, ordered) => certifier.exempt(record, ordered),
         applied: () => tracker.applied,

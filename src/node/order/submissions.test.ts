@@ -69,6 +69,7 @@ const setUp = (locks?: string, requestSpeculativeApply?: SubmissionsOptions['req
     },
     renew: (record) => ({ kind: 'append', record }),
     applied: () => position(50),
+    follow: () => ({ after: position(0), stop: () => undefined }),
     build: () => built.promise,
     buildUnwritten: () => unwritten,
     describeKey: () => undefined,
@@ -215,10 +216,17 @@ test('a transaction that holds locks but changed nothing is certified like a wri
     pending.outcome.resolve({ kind: 'committed', position: position(60), local: true })
     equal((await submitted).kind, 'committed')
   }
-  const { captured, ready, submitted } = setUp('')
+})
+
+test('a SERIALIZABLE transaction that has only read waits for a marker, which also serves later readers', async () => {
+  const { submissions, captured, ready, submitted, log } = setUp('')
   captured.resolve({ xid: 77n, changes: undefined, reads: [{ schema: 'public', name: 't', oid: 1, kind: 'table' }] })
+  await settleTasks()
+  deepEqual([ready.map(({ record }) => record.xid), log], [[0n], []])
+  ready[0]?.outcome.resolve({ kind: 'committed', position: position(60), local: true })
   equal((await submitted).kind, 'committed')
-  deepEqual(ready, [])
+  equal(await submissions.admitSerializableRead(position(60)), true)
+  equal(ready.length, 1)
 })
 
 test('a brute-force abort withdraws a transaction that is being captured, being built or waiting for its group', async () => {

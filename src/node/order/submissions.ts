@@ -21,8 +21,9 @@ import type { Footprint } from '../capture/footprint.ts'
 import { readEveryTableKey, type RecordKind } from '../capture/keys.ts'
 import type { Writeset } from '../capture/writeset.ts'
 import type { GroupBuilder } from './group-builder.ts'
-import { toConflict } from './certification-loop.ts'
+import { toConflict, type CertifiedEntry } from './certification-loop.ts'
 import { OutcomeCounters, type Counts } from './outcome-counters.ts'
+import { SerializableReads } from './serializable-reads.ts'
 import { SerializableTurns, type SerializableServer, type Turn, type Verdict } from './serializable-turns.ts'
 import type { OwnDdl } from './own-ddl.ts'
 import type { Pending } from './pending.ts'
@@ -31,6 +32,7 @@ import {
   becameReadOnlyError,
   clientErrorOf,
   pausedCommitConflict,
+  unserializableReadError,
   type Conflict,
   type NodeApi,
   type Outcome,
@@ -74,6 +76,8 @@ export interface SubmissionsOptions {
   readonly ownDdl: Pick<OwnDdl, 'isIndependent' | 'mayMissObjects'>
   readonly remoteCommands: Pick<RemoteCommands, 'isIndependent' | 'undecided'>
   readonly applied: () => Position
+  /** Passes on the entries after the returned position, until `stop` is called. */
+  readonly follow?: (see: (certified: CertifiedEntry) => void) => { readonly after: Position; stop(): void }
   readonly build: (
     transaction: StreamedTransaction,
     dependencies: Dependencies,
@@ -109,6 +113,8 @@ export interface SubmissionsOptions {
 export interface Submissions extends Pick<NodeApi, 'countRetry' | 'countAbort' | 'commitWaitOf'> {
   readonly counts: Counts
   submit(submission: Submission): Promise<Outcome>
+  /** See `SerializableReads.admit`. */
+  admitSerializableRead(early: Position): Promise<boolean>
   register(participant: Participant): () => void
   /**
    * Brute-force aborts a session's transaction. Returns undefined if the pid does not belong to a registered session.
@@ -193,6 +199,12 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
   const heldBack = new Set<number>()
   const turns = new SerializableTurns(options.serializable)
   const readEveryTable = readEveryTableKey(options.database)
+  const following = options.follow?.((certified) => reads.see(certified))
+  const reads = new SerializableReads({
+    ...options,
+    unseen: following?.after ?? options.applied(),
+    emptyKeys: () => options.buildUnwritten(noDependencies, { isSchemaStable: true }).keys,
+  })
 
   /** The number of appended records that have lost their locks here, and whose outcome is not known yet. */
   let orphans = 0
@@ -348,7 +360,10 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const kind = { isSchemaStable, keepsState: submission.keepsState === true }
     const written = changes === undefined ? undefined : await build(changes, dependencies, kind, submission)
     const writeset = written?.empty === false ? written : unwritten(dependencies, kind)
-    if (writeset === undefined) return commitAlone(submission.participant)
+    if (writeset === undefined) {
+      const isAdmitted = captured.reads === undefined || (await reads.admit(submission.early))
+      return isAdmitted ? commitAlone(submission.participant) : { kind: 'refused', error: unserializableReadError() }
+    }
     if (submission.isUncounted && !writeset.empty) return { kind: 'refused', error: becameReadOnlyError() }
     state.isSchemaStable = isSchemaStable
     if (writeset.footprint !== undefined) state.footprint = await writeset.footprint.build()
@@ -474,6 +489,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     countRetry: () => counters.countRetry(),
     countAbort: (conflict) => counters.countConflict(conflict),
     commitWaitOf,
+    admitSerializableRead: (early) => reads.admit(early),
     async submit(submission) {
       const submittedMs = performance.now()
       const state: Underway = { lost: undefined, pending: undefined, speculative: undefined, refused: deferred() }
@@ -537,7 +553,10 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
         turns.whenEnded(),
         ...[...underway.values()].flatMap(({ pending }) => (pending ? [pending.outcome.promise] : [])),
       ]),
-    close: () => turns.close(),
+    close() {
+      following?.stop()
+      return turns.close()
+    },
     async endFor(backendPid, error) {
       const participant = participants.get(backendPid)
       const answered = participant?.answered?.()

@@ -96,7 +96,7 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
   /** The client's implicit transaction. Only {@link step} changes it. */
   implicit = noTransaction
   readonly idleTimeouts: IdleTimeouts
-  /** True if `allwrite.consistency` may have been changed in the open transaction. */
+  /** True if `allwrite.consistency` or the default isolation level may have been changed in the open transaction. */
   consistencyTouched = false
   /** True if the running statement ends the client's transaction without involving the node. */
   leaving = false
@@ -129,6 +129,8 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
   readonly end: CoreParts['end']
   /** See `Consistency.beforeStatement`. */
   readonly beforeStatement: CoreParts['beforeStatement']
+  /** See `Consistency.afterReads`. */
+  readonly afterReads: CoreParts['afterReads']
   readonly settings: SettingsCache
   readonly schemaCheck: SchemaVersionCheck
   readonly provenCode: ProvenCode = new ProvenCode(this)
@@ -178,6 +180,7 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
     this.bruteForce = new BruteForceAbort(this)
     this.end = parts.end
     this.beforeStatement = parts.beforeStatement
+    this.afterReads = parts.afterReads
     this.reservation = options.reservation ?? options.nodeApi.createReservation(start.backendPid)
     this.settings = new SettingsCache(
       () => options.catalogState() + (options.settingsVersion?.() ?? 0),
@@ -714,4 +717,5 @@ interface CoreParts {
   readonly openHooks: (core: Core) => readonly SessionHooks[]
   readonly end: (chain?: boolean, last?: readonly Buffer[]) => Promise<EndResult>
   readonly beforeStatement: () => Promise<void> | undefined
+  readonly afterReads: (early: Position, work?: Transaction) => Promise<AllwriteError | undefined> | undefined
 }

@@ -6,6 +6,7 @@
  */
 import type { AgentWait } from '../../core/activity/load.ts'
 import type { AllwriteError } from '../../core/errors.ts'
+import type { Position } from '../../core/ids.ts'
 import type { ClientFrame } from '../../login/client-input.ts'
 import type { SessionLockChanges } from './transaction/session-locks.ts'
 import type { Transaction } from './transaction/state.ts'
@@ -42,6 +43,8 @@ export class Request {
   hasSkippedCommand = false
   /** True if the request is being retried after a conflict. */
   isRetry = false
+  /** The applied position before its first query that ran outside a transaction. */
+  readFrom: Position | undefined
   /** Its last transaction that has ended. */
   lastTransaction: Transaction | undefined
   /** The number of transactions that its procedures have committed. */

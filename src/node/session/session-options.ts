@@ -96,6 +96,8 @@ export interface RegionCalls {
   requireOnWriteNode(position: Position): Promise<void>
   /** Reports that a pool runs its clients' requests on the connection without a final claim. */
   servesUnclaimed(): void
+  /** Resolves to false if a SERIALIZABLE transaction that has only read must fail (order/serializable-reads.ts). */
+  admitSerializableRead(early: Position): Promise<boolean>
 }
 
 export interface RegionServices extends RegionCalls {

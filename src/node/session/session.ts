@@ -136,6 +136,7 @@ class ClientSession implements Session, FastPathHost {
       openHooks: (owner) => [...features.hooks(owner), { editError: (frame) => this.#procedures.editError(frame) }],
       end: (chain, last) => new Commit(core).end(chain, last),
       beforeStatement: () => this.consistency.beforeStatement(),
+      afterReads: (early, work) => this.consistency.afterReads(early, work),
     })
     this.#client = client
     this.#core = core
@@ -221,7 +222,7 @@ class ClientSession implements Session, FastPathHost {
   hasWorkDue(): boolean {
     const { ended, stateLost, bruteForce, schemaCheck } = this.#core
     if (this.#departure || ended || stateLost || bruteForce.passing !== undefined) return true
-    return this.consistency.due || this.#temporary.due || schemaCheck.reloading
+    return this.consistency.due || this.consistency.checksReads || this.#temporary.due || schemaCheck.reloading
   }
 
   async #handleRequest(first: ClientFrame): Promise<void> {
@@ -240,7 +241,7 @@ class ClientSession implements Session, FastPathHost {
     if (core.aborting && !core.hasLostImplicit) await core.aborted()
     core.beginRequest()
     const seemsOpen = core.state === 'explicit' || core.work.pendingConflict !== undefined
-    const onFastPath = this.#fastPath.runQueued(first)
+    const onFastPath = this.consistency.checksReads ? undefined : this.#fastPath.runQueued(first)
     if (onFastPath) return onFastPath
     if (await this.#batching.batch(first)) core.ready()
     else await this.#dispatch(first)

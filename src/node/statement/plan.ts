@@ -38,7 +38,7 @@ export interface Changes {
   /** The statement may create temporary objects. */
   readonly temporary?: boolean
   readonly discards?: 'all' | 'plans' | 'temp' | 'sequences'
-  /** The statement may change `allwrite.consistency`. */
+  /** The statement may change `allwrite.consistency` or the default isolation level. */
   readonly consistency?: boolean
   /** The statement may change `session_replication_role`. */
   readonly replicaRole?: boolean
@@ -320,15 +320,21 @@ function changesOfWrite(statement: WriteStatement): Changes | undefined {
     temporary: createsTemp,
     // Matches set_config, or function source that contains it. A change hidden inside a function is detected when the
     // session is next initialised.
-    consistency: opaque && /allwrite\.consistency/i.test(text),
+    consistency: opaque && /allwrite\.consistency|default_transaction_isolation/i.test(text),
     replicaRole: opaque && (mentionsReplicaRole(text) || (statement.tag === 'UPDATE' && /pg_settings/i.test(text))),
     outlasts: forgets || execute ? 'prepare' : leaves ? 'code' : 'incidental',
     ...(forgets ? { forgets } : {}),
   }
 }
 
-function changesOfSetting({ scope, action, name }: SettingStatement): Changes | undefined {
-  const consistency = name === consistencyName || action === 'reset_all'
+/** Returns true if a statement may set the isolation level of its transaction, or the default for later ones. */
+export const setsIsolation = ({ action, name, modes }: SettingStatement): boolean =>
+  modes?.isolation !== undefined || (action !== 'show' && /^(?:default_)?transaction_isolation$/.test(name))
+
+function changesOfSetting(statement: SettingStatement): Changes | undefined {
+  const { scope, action, name } = statement
+  const consistency =
+    name === consistencyName || action === 'reset_all' || (scope === 'session' && setsIsolation(statement))
   const replicaRole = action === 'set' && mentionsReplicaRole(name)
   if (scope !== 'session') return consistency || replicaRole ? { consistency, replicaRole } : undefined
   return { sessionState: true, consistency, replicaRole, outlasts: action === 'show' ? undefined : `setting ${name}` }
@@ -346,7 +352,9 @@ const changesOfLocal = ({ discard }: LocalStatement): Changes => ({
 function planOfGuard(statement: GuardSettingStatement): Plan {
   const { action, name, local } = statement
   if (action === 'show') return run(statement, wrapped, undefined, usesReadOnly)
-  const changes: Changes = { sessionState: true, outlasts: local ? undefined : `setting ${name}` }
+  // SET SESSION CHARACTERISTICS may also have an isolation level.
+  const consistency = /\bisolation\b/i.test(statement.text)
+  const changes: Changes = { sessionState: true, consistency, outlasts: local ? undefined : `setting ${name}` }
   return run(statement, once, changes, { kind: 'set', value: requestedGuardValue(statement), local })
 }
 

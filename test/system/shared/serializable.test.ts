@@ -6,6 +6,7 @@
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import type { Client } from 'pg'
+import { connectTo } from '#testing/cluster-client.ts'
 import { isControl, needsCluster } from '#testing/cluster.ts'
 import { openSharedCluster } from '#testing/shared-cluster.ts'
 import type { SharedCluster } from '#testing/shared-cluster.ts'
@@ -171,6 +172,38 @@ test('transactions that use other tables or only read do not conflict', { skip: 
     ],
   )
   assert.deepEqual(results, [true, true])
+})
+
+test('a read-only transaction on another node shows no anomaly', { skip: needsCluster }, async (t) => {
+  const reader = new URL(cluster.url)
+  reader.port = String(Number(reader.port) + 1)
+  const [clerk, closer] = await Promise.all([connectTo(cluster.urlOf(1)), connectTo(cluster.urlOf(1))])
+  t.after(() => Promise.all([clerk.end(), closer.end()]))
+  await clerk.query('create table batch as select 1 as id; create table receipt (batch int)')
+  const [begin, list] = ['begin isolation level serializable', 'select count(*) from batch, receipt']
+  const openReceipt = async (): Promise<void> => {
+    await clerk.query(`${begin}; insert into receipt select id from batch`)
+    await closer.query(`${begin}; update batch set id = id + 1; commit`)
+  }
+  const reports = [
+    [`${begin} read only`, list, 'commit'],
+    ['begin', 'set transaction isolation level serializable', list, 'commit'],
+    ['set session characteristics as transaction isolation level serializable', list],
+    [`select set_config('default_transaction_isolation', 'serializable', false)`, { name: 'list', text: list }],
+  ]
+  for (const url of [reader.href, cluster.urlOf(2), cluster.url])
+    for (const statements of reports) {
+      const report = await connectTo(url)
+      t.after(() => report.end())
+      await openReceipt()
+      for (const statement of statements) await report.query(statement)
+      assert.equal(await commits(clerk), false, `${url} ${JSON.stringify(statements)}`)
+    }
+  const late = await connectTo(cluster.urlOf(2))
+  t.after(() => late.end())
+  await openReceipt()
+  await late.query(`${begin} read only; ${list}`)
+  assert.deepEqual([await commits(clerk), await commits(late)], [true, false])
 })
 
 test('a writer commits after it has read a materialized view or a table of the information schema', async () => {

@@ -90,6 +90,7 @@ const regionServicesOf = (
   required: view.required,
   readLatest: (signal) => service.call('readLatest', signal),
   requireOnWriteNode: (position) => service.call('requireOnWriteNode', position),
+  admitSerializableRead: (early) => service.call('admitSerializableRead', early),
   servesUnclaimed: () => service.notify('servesUnclaimed'),
 })
 

@@ -479,7 +479,11 @@ export class Commit implements Committer {
 
   async #commitUnwritten(commitText: string): Promise<EndResult> {
     const core = this.#core
+    const { early } = core.work
+    const checking = early === undefined ? undefined : core.afterReads(early, core.work)
+    const refusal = checking && (await checking)
     if (core.aborting) throw new TransactionAborted()
+    if (refusal) return this.#fail(failureOf(refusal))
     return this.#endedUnwritten(
       await core.raw(encodeAgentStatement(commitText, core.names.unnamedLive), hiddenRoundTrip),
     )

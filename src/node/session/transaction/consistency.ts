@@ -14,10 +14,13 @@
  *
  * At every level, a node that was paused (api/pause-watch.ts) first catches up as for `cluster`.
  *
+ * Except at `eventual`, a SERIALIZABLE transaction that has only read is checked against the other nodes' writers at its end.
+ *
  * Any other value, which only ALTER ROLE, `set_config` and similar can set, is treated as the strongest level.
  *
  * @module
  */
+import { once } from 'node:events'
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import { hiddenRoundTrip } from '../backend/channel.ts'
 import { consistencyName } from '../../statement/settings/allwrite-settings.ts'
@@ -28,7 +31,9 @@ import { reportPosition } from '../protocol/pool-reports.ts'
 import { position, type Position } from '../../../core/ids.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { declinedStates, PlacementFlag, type Placement } from '../../../wire/pgwire/placement.ts'
-import type { Handover } from '../session-options.ts'
+import type { Handover, RegionServices } from '../session-options.ts'
+import { unserializableReadError } from '../../contract.ts'
+import type { Transaction } from './state.ts'
 import { onlyStatementOf } from '../protocol/batch.ts'
 
 /** How long a statement waits for its node to reach the end of the journal, ms. */
@@ -60,10 +65,14 @@ export class Consistency {
   readonly #isPool: boolean
   #hasClaimed = false
   #servesUnclaimed = false
+  #isSerializableByDefault = false
+  /** The version of the server's settings when the values were last queried. */
+  #settingsVersion: number | undefined
 
   constructor(core: Core, { consistencyUnknown = false, vouched, pooled, forwarded }: Handover) {
     this.#core = core
     this.#unknown = consistencyUnknown
+    this.#settingsVersion = core.options.settingsVersion?.()
     this.#isDirect = vouched !== true && core.options.region !== undefined
     this.#isPool = pooled !== undefined && forwarded !== true
   }
@@ -91,12 +100,21 @@ export class Consistency {
   get #requiresMore(): boolean {
     return (
       this.#flags !== 0 ||
-      this.#unknown ||
+      this.#isUnknown ||
       this.#core.consistencyTouched ||
       this.#level === 'cluster' ||
       (this.#level === 'session' && (this.#isDirect || this.#lacksRequired)) ||
       this.#core.options.nodeApi.paused
     )
+  }
+
+  get #isUnknown(): boolean {
+    return this.#unknown || this.#settingsVersion !== this.#core.options.settingsVersion?.()
+  }
+
+  /** True if a query outside a transaction needs {@link afterReads}, and so cannot take the fast path. */
+  get checksReads(): boolean {
+    return this.#isSerializableByDefault && this.#level !== 'eventual' && this.#core.state === 'idle'
   }
 
   get #lacksRequired(): boolean {
@@ -139,7 +157,7 @@ export class Consistency {
     if (hasFailed) return
     const flags = this.#flags
     this.#flags = 0
-    if (this.#unknown || core.consistencyTouched) await this.#readLevel()
+    if (this.#isUnknown || core.consistencyTouched) await this.#readLevel()
     if (!core.request.failure && (flags & PlacementFlag.claims) !== 0) return this.#claim()
     if (!core.request.failure && this.#level === 'session') {
       const required = this.#hasClaimed ? core.options.region?.required() : position(0)
@@ -171,6 +189,35 @@ export class Consistency {
     const { input, request } = this.#core
     const isCovered = input.takenBytes <= request.consistentBytes && this.#least === undefined && this.#flags === 0
     return isCovered || request.failure || !this.due ? undefined : this.beforeRequest(undefined)
+  }
+
+  /**
+   * Resolves to an error if a transaction that has written nothing must fail. Returns undefined if it is not SERIALIZABLE.
+   * @param work the open transaction; undefined after a query that ran outside one
+   */
+  afterReads(early: Position, work?: Transaction): Promise<AllwriteError | undefined> | undefined {
+    const { region } = this.#core.options
+    if (region === undefined || this.#level === 'eventual') return undefined
+    // The default may have changed since the transaction began.
+    const isUnsure = work !== undefined && (work.hasSetIsolation || this.#core.consistencyTouched)
+    const declared = work?.modes.isolation
+    const isSerializable = declared === undefined ? this.#isSerializableByDefault : declared === 'serializable'
+    return isUnsure || isSerializable ? this.#checkReads(region, early, isUnsure) : undefined
+  }
+
+  async #checkReads(region: RegionServices, early: Position, isUnsure: boolean): Promise<AllwriteError | undefined> {
+    const core = this.#core
+    const answer = isUnsure ? await core.queryValue('SHOW transaction_isolation') : undefined
+    if (answer?.error) return errorOf(answer.error)
+    if (answer !== undefined && answer.value !== 'serializable') return undefined
+    const admit = async (signal: AbortSignal): Promise<void> => {
+      const isAdmitted = await Promise.race([region.admitSerializableRead(early), once(signal, 'abort')])
+      if (isAdmitted === false) core.request.failure ??= unserializableReadError()
+    }
+    await this.#wait(catchUpMsMax, admit, noJournalError)
+    const { failure } = core.request
+    core.request.failure = undefined
+    return failure
   }
 
   requestEnded(): void {
@@ -241,9 +288,16 @@ export class Consistency {
   async #readLevel(): Promise<void> {
     const core = this.#core
     // A function call would take the transaction's snapshot before the node has caught up.
-    const answer = await (core.state !== 'idle'
-      ? core.queryValue(`SHOW ${consistencyName}`)
-      : core.raw(core.callMessage('current_setting', [consistencyName, 't']), hiddenRoundTrip))
+    const show = (name: string) =>
+      core.state !== 'idle'
+        ? core.queryValue(`SHOW ${name}`)
+        : core.raw(core.callMessage('current_setting', [name, 't']), hiddenRoundTrip)
+    const settingsVersion = core.options.settingsVersion?.()
+    core.channel.cork()
+    const answers = Promise.all([show(consistencyName), core.options.region && show('default_transaction_isolation')])
+    core.channel.uncork()
+    const [ofLevel, ofIsolation] = await answers
+    const answer = ofLevel.error || !ofIsolation?.error ? ofLevel : ofIsolation
     // The client gets the conflict, not the error of the cancel that aborted its transaction.
     if (core.aborting && core.state !== 'idle') return
     if (answer.error) {
@@ -253,6 +307,8 @@ export class Consistency {
       return
     }
     this.#unknown = false
+    this.#settingsVersion = settingsVersion
+    this.#isSerializableByDefault = ofIsolation?.value === 'serializable'
     // The value may revert when the transaction ends, so keep querying it until then.
     core.consistencyTouched &&= core.state !== 'idle'
     const level = answer.value ?? ''

@@ -11,7 +11,8 @@ import type {
   SavepointStatement,
   WriteStatement,
 } from '../../statement/contract.ts'
-import { isJournaled, type Changes, type Plan } from '../../statement/plan.ts'
+import { isPoolQuery } from '../../statement/read-only-proof.ts'
+import { isJournaled, setsIsolation, type Changes, type Plan } from '../../statement/plan.ts'
 import { hasCodedParameters, isStillReadOnly } from '../protocol/bound-statement.ts'
 import { reclassify } from '../protocol/decode-sql.ts'
 import { recordLock } from './session-locks.ts'
@@ -52,6 +53,9 @@ export function recordEffects(core: Core, plan: Plan): void {
   if (statement?.tag === 'LISTEN') core.work.listenBytes ??= core.input.receivedBytes
   // This includes settings that last only for the transaction.
   if (statement?.kind === 'setting') core.settings.invalidate()
+  if (statement?.kind === 'setting' && core.state !== 'idle') core.work.hasSetIsolation ||= setsIsolation(statement)
+  if (statement?.kind === 'readOnly' && core.state === 'idle' && !isPoolQuery(statement.text))
+    core.request.readFrom ??= core.options.nodeApi.applied()
   if (statement?.kind === 'setting' && statement.name === 'seed') core.settings.seeded = true
   if (statement?.kind === 'setting' && statement.name === 'idle_in_transaction_session_timeout')
     core.idleTimeouts.mayBeShort = true

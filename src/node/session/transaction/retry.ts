@@ -124,6 +124,12 @@ export async function runRequest(core: Core, attempt: () => Promise<RequestResul
   if (core.state === 'idle' && core.readOnlySetting.isUnsettled) await core.restoreSafeguards().catch(ignoreLoss)
   if (core.state === 'idle' && core.channel.notifications.mayBeUnwanted)
     await dropUnwantedNotifications(core).catch(ignoreLoss)
+  const { readFrom } = core.request
+  // A query outside a transaction has no COMMIT that could fail instead.
+  const checking =
+    readFrom === undefined || core.state !== 'idle' || core.out.hasError ? undefined : core.afterReads(readFrom)
+  const refusal = checking && (await checking)
+  if (refusal) core.out.push(errorFrame(refusal))
   core.out.release()
   if (!core.request.isInterrupted) core.ready()
   if (awaitsLockPosition(core)) await waitForLockPosition(core)

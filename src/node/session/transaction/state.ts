@@ -60,6 +60,8 @@ export class Transaction {
   early: Position | undefined
   /** True if it has certainly taken a snapshot. Many statements that set `early` take none, such as SAVEPOINT. */
   hasQueried = false
+  /** True if a SET may have chosen its isolation level, which {@link modes} does not show. */
+  hasSetIsolation = false
   /**
    * If the first statement only locks rows, the applied position when its first row was seen (ADR 13, "Waiters"). Later
    * statements run at or after that position.
