@@ -280,7 +280,10 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
   const retryable = (hold || !neverRetried.has(type)) && !reach.actsOutside && !survivesRollback(piece)
   // The capture call for statements that may lock rows also looks for cursors that COMMIT is going to run.
   const locks =
-    hold || effects?.mayLock === true || mayLock(piece, opaque && isOpaque(piece, withLargeObjectsKnown(deps)))
+    hold ||
+    reach.skipsWrites === true ||
+    effects?.mayLock === true ||
+    mayLock(piece, opaque && isOpaque(piece, withLargeObjectsKnown(deps)))
   const shared = retryable && !runsCode && logged === source ? batchTargets(type, piece.node) : undefined
   return {
     kind: 'write',

@@ -44,6 +44,7 @@ export const emptyCatalogFacts: CatalogFacts = {
   endsTransactions: () => false,
   mayActOutside: () => true,
   mayTakeLocks: () => true,
+  maySkipWrites: () => true,
   hasCodedTypes: true,
   hasUserOperators: true,
   hasUserCasts: true,

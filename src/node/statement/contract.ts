@@ -57,9 +57,10 @@ export interface CatalogFacts {
   isNonVolatileBuiltin(name: string): boolean
   /** Returns true if a procedure of this name ends transactions (COMMIT, ROLLBACK), directly or through a call. */
   endsTransactions(name: string): boolean
-  /** Both return true if using a function or relation of this name may have that effect of {@link Reach}. */
+  /** These return true if using a function or relation of this name may have that effect of {@link Reach}. */
   mayActOutside(name: string): boolean
   mayTakeLocks(name: string): boolean
+  maySkipWrites(name: string): boolean
   /**
    * Returns the effects of a SELECT, INSERT, UPDATE, DELETE or MERGE in a session without temporary objects. Returns
    * undefined if it may run opaque code.
@@ -79,6 +80,8 @@ export interface Reach {
   readonly actsOutside?: true
   /** It may request row or table locks explicitly, as with FOR UPDATE or LOCK TABLE. */
   readonly takesLocks?: true
+  /** It may lock a row for a write that it then skips: with ON CONFLICT DO UPDATE … WHERE, or through a BEFORE trigger. */
+  readonly skipsWrites?: true
 }
 
 /** The session state that a classification depends on. */

@@ -51,6 +51,14 @@ const foldingTablesSql = (which: RelationFilter): string => `
         OR p.prolang = ${languages.sql}
           AND pg_catalog.strpos(pg_catalog.lower(p.prosrc), pg_catalog.lower(g.proname)) > 0)) END`
 
+/** The bits of `pg_trigger.tgtype`. */
+const triggerType = { beforeRow: 3, delete: 8, update: 16 } as const
+
+const beforeTriggersSql = `
+  SELECT pg_catalog.json_agg(pg_catalog.json_build_array(g.tgfoid::int8, g.tgtype & ${triggerType.delete} <> 0) ORDER BY g.oid)::text
+  FROM ${rowsOf('pg_trigger', 'tgrelid', 'c.oid')} g
+  WHERE c.oid >= 16384 AND g.tgtype & ${triggerType.beforeRow} = ${triggerType.beforeRow} AND g.tgtype & ${triggerType.delete | triggerType.update} <> 0`
+
 /** Describes the rules and policies of the relation `c` as JSON. A view's query is a rule. */
 const rulesSql = `
   SELECT pg_catalog.json_build_object(
@@ -65,7 +73,7 @@ const rulesSql = `
 /**
  * Returns a query with these columns for each relation: OID, schema, name, whether it is plain to read, whether it is
  * plain to write apart from user functions (if applicable), the relations that are written with it, the name of its array
- * type, the functions and sequences of {@link NamedRelation} as JSON, `showsOid`, `folds`, `checked`, `isForeign` and `rules`.
+ * type, the functions and sequences of {@link NamedRelation} as JSON, `showsOid`, `folds`, `checked`, `isForeign`, `rules` and `beforeTriggers`.
  *
  * Plain to read: a table, materialized view, sequence or TOAST table that is not temporary, without row security and without a foreign table
  * among its partitions or children. Also a view created by initdb, or the agent's replacement for one
@@ -147,7 +155,8 @@ export const relationsSql = (running: string, hasCodedTypes: boolean, which: Rel
     (SELECT pg_catalog.json_agg(DISTINCT g.tgconstrrelid::int8)::text FROM ${rowsOf('pg_trigger', 'tgrelid', 'c.oid')} g
       WHERE g.tgconstrrelid <> 0) AS checked,
     (c.relkind = 'f')::text AS is_foreign,
-    CASE WHEN c.oid >= 16384 AND (c.relhasrules OR c.relrowsecurity) AND n.nspname NOT IN ('pg_catalog', 'allwrite') THEN (${rulesSql}) END AS rules
+    CASE WHEN c.oid >= 16384 AND (c.relhasrules OR c.relrowsecurity) AND n.nspname NOT IN ('pg_catalog', 'allwrite') THEN (${rulesSql}) END AS rules,
+    (${beforeTriggersSql}) AS before_triggers
   FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
   LEFT JOIN edges e ON e.written = c.oid LEFT JOIN calls ON calls.relation = c.oid LEFT JOIN allocations ON allocations.relation = c.oid
   LEFT JOIN pg_catalog.pg_type t ON t.oid = c.reltype AND c.oid >= 16384 LEFT JOIN pg_catalog.pg_type a ON a.oid = t.typarray
@@ -173,6 +182,8 @@ export interface NamedRelation {
   /** The tables that the checks of its foreign keys query, in either direction. */
   readonly checked: readonly number[]
   readonly isForeign: boolean
+  /** Its row triggers that fire before an UPDATE or DELETE. */
+  readonly beforeTriggers: readonly (readonly [routine: number, isOnDelete: boolean])[]
   /** The OIDs of the objects that its rules and policies use, and whether a rule has a locking clause. */
   readonly rules: {
     readonly functions: readonly number[]
@@ -198,6 +209,7 @@ const relationOf = ([
   checked,
   isForeign,
   rules,
+  beforeTriggers,
 ]: readonly (string | null)[]): NamedRelation => ({
   oid: Number(oid),
   schema: schema ?? '',
@@ -212,6 +224,7 @@ const relationOf = ([
   folds: folds === 'true',
   checked: JSON.parse(checked ?? '[]') as NamedRelation['checked'],
   isForeign: isForeign === 'true',
+  beforeTriggers: JSON.parse(beforeTriggers ?? '[]') as NamedRelation['beforeTriggers'],
   rules: rules == null ? noRules : (JSON.parse(rules) as NamedRelation['rules']),
 })
 

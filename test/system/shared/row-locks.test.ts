@@ -239,6 +239,36 @@ test(
   },
 )
 
+test('the lock of a write that PostgreSQL then skips is certified', { skip: needsCluster }, async () => {
+  const client = await cluster.connect(1)
+  await client.query(`create table vetoed (id int primary key, n int not null default 0);
+    insert into vetoed select generate_series(1, 20);
+    create function veto() returns trigger language plpgsql as 'begin if new.n < 0 then return null; end if; return new; end';
+    create trigger veto before update or delete on vetoed for each row execute function veto();
+    create function upsert(id int) returns void language plpgsql as $$ begin
+      execute format('insert into item values (%s) on conflict (id) do update set n = 1 where false', id); end $$`)
+  await client.end()
+  await waitForRowOnAllNodes(cluster, `select 1 from pg_proc where proname = 'upsert'`)
+  let vetoed = 0
+  const skipping = [
+    [
+      'item',
+      nextItem,
+      (id: number) => `insert into item values (${id}) on conflict (id) do update set n = 1 where false`,
+    ],
+    ['item', nextItem, (id: number) => `select upsert(${id})`],
+    ['vetoed', () => ++vetoed, (id: number) => `update vetoed set n = -1 where id = ${id}`],
+    ['vetoed', () => ++vetoed, (id: number) => `delete from vetoed where id = ${id}`],
+  ] as const
+  for (const [table, next, skip] of skipping) {
+    const update = (id: number): string => `update ${table} set n = n + 1 where id = ${id}`
+    const [a, b, c] = [next(), next(), next()]
+    assert.equal(await second([skip(a), update(a)]), false, skip(a))
+    assert.equal(await second([skip(b), skip(b)]), false, `${skip(b)}, on both nodes`)
+    assert.equal(await second([skip(c), update(next())]), true, `${skip(c)}, and another row`)
+  }
+})
+
 test('LOCK TABLE also excludes writers on other nodes', { skip: needsCluster }, async () => {
   const insert = `insert into guarded values (${nextItem() + 1000}, 1)`
   assert.equal(await second(['lock table guarded in share mode', insert]), false)

@@ -39,6 +39,7 @@ export const createCatalogFacts = (
     isNonVolatileBuiltin: (name) => lookUp('isNonVolatileBuiltin', name),
     endsTransactions: (name) => lookUp('endsTransactions', name),
     mayActOutside: (name) => lookUp('mayActOutside', name),
+    maySkipWrites: (name) => lookUp('maySkipWrites', name),
     mayTakeLocks: (name) => lookUp('mayTakeLocks', name),
     effectsOf: (query) => service.callSync('effectsOf', JSON.stringify(query)),
   }

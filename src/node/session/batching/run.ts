@@ -246,7 +246,11 @@ export class BatchTransaction {
     }
     core.channel.cork()
     const exchanging = this.#exchange(pipeline)
-    const capturing = captureWithRowLocks(core, nonce)
+    const capturing = captureWithRowLocks(
+      core,
+      nonce,
+      this.#members.some(({ statement }) => statement.skipsWrites),
+    )
     core.channel.uncork()
     const [{ answer, values }, captured] = await Promise.all([exchanging, capturing])
     return { answer: answer.error ? answer : captured, values, capture: captured.value ?? undefined }

@@ -54,8 +54,16 @@ export const captureFast = async (core: Core, nonce: string, context: string): P
 }
 
 /** Runs the capture call for a transaction that may have locked rows without writing them. @throws as Core.exchange */
-export const captureWithRowLocks = (core: Core, nonce: string): Promise<RoundTripResult> =>
-  core.call('capture_locking', [core.options.journalSecret, nonce, formatLsn(core.work.since)])
+export const captureWithRowLocks = (
+  core: Core,
+  nonce: string,
+  maySkipWrites = core.work.maySkipWrites,
+): Promise<RoundTripResult> =>
+  core.call(maySkipWrites ? 'capture_skipping' : 'capture_locking', [
+    core.options.journalSecret,
+    nonce,
+    formatLsn(core.work.since),
+  ])
 
 /** Collects the first column of each row that the agent's own statements return, as text. NULL becomes undefined. */
 export class FirstColumns {

@@ -60,6 +60,7 @@ export function recordEffects(core: Core, plan: Plan): void {
   if (statement?.kind === 'setting' && statement.name === 'idle_in_transaction_session_timeout')
     core.idleTimeouts.mayBeShort = true
   if (statement?.kind === 'write' || statement?.kind === 'readOnly') recordCode(core, statement)
+  if (statement?.kind === 'copy_in') core.work.maySkipWrites ||= statement.skipsWrites === true
   if (changes !== undefined) recordChanges(core, changes)
   // A rollback does not undo these for a cursor of an earlier transaction, so the pool must not replay them.
   if (statement?.kind === 'write' && cursorCommands.has(statement.tag)) core.reportSessionChange('cursor')
@@ -155,6 +156,7 @@ function recordWrite(core: Core, statement: WriteStatement, isCurrent: boolean):
   work.mayHaveUndecodedWrites ||= statement.opaque
   work.code ||= statement.opaque
   work.mayLock ||= statement.mayLock
+  work.maySkipWrites ||= statement.skipsWrites === true
   provenCode.mayBeShadowed ||= statement.opaque
   if (!isCurrent) return
   if (statement.takesLocks) recordLock(core, 'local')

@@ -86,6 +86,8 @@ export class Transaction {
   journaled = false
   /** True if the transaction may hold locks on rows or tables that it did not write. */
   mayLock = false
+  /** See `Reach.skipsWrites`. */
+  maySkipWrites = false
   /** True if it may have requested row or table locks explicitly (session-locks.ts). */
   holdsLocalLocks = false
   /** For each kind of lock, the last request in which a pool was told of it. */

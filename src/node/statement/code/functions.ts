@@ -58,6 +58,8 @@ export interface UserFunction {
   /** Returns undefined if the function may do more than run the body's queries. */
   readonly body: () => FunctionBody | undefined
   readonly summary: () => CodeSummary
+  /** Returns the rows that a trigger function can return, or undefined if it may return something else, such as NULL. */
+  readonly returns: () => 'old' | 'new or old' | undefined
 }
 
 export interface UserFunctions {
@@ -79,9 +81,17 @@ function readSummary([, , , , source, , stored, reach, locks]: Row): CodeSummary
   const summary = summarizeSource(reach === 'any' ? 'execute' : reach == null ? `${source} ; ${stored ?? ''}` : '')
   return {
     names: summary.names,
+    skipsWrites: summary.skipsWrites || reach === 'any',
     actsOutside: summary.actsOutside || reach === 'outside',
     takesLocks: summary.takesLocks || reach === 'any' || locks === 'true',
   }
+}
+
+/** Comments and literals can only make the result undefined. */
+function readReturns([, , , , source]: Row): ReturnType<UserFunction['returns']> {
+  if (source == null || /\breturn\b(?!\s+(?:new|old)\s*;)|\b(?:new|old)"?\s*:?=/i.test(source)) return undefined
+  if (/\breturn\s+new\b/i.test(source)) return 'new or old'
+  return /\breturn\s+old\b/i.test(source) ? 'old' : undefined
 }
 
 /** Returns a function that indexes the rows of {@link definitionsSql}. It keeps the functions that have not changed. */
@@ -111,6 +121,7 @@ function functionOf(row: Row): UserFunction {
     oid: Number(row[0]),
     schema: row[1] ?? '',
     body: () => (read ??= { body: readBody(row) }).body,
+    returns: () => readReturns(row),
     summary: () => (summary ??= readSummary(row)),
   }
 }

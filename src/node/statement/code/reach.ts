@@ -1,6 +1,6 @@
 /**
  * Finds out whether opaque code may act outside the database, or take a lock on which its client relies (ADR 80). A replay must
- * repeat neither.
+ * repeat neither. It also finds the writes that lock a row and then skip it, whose locks must be certified (ADR 13).
  *
  * The search follows names through function bodies, views, rules, policies, triggers and defaults. It errs on the safe side: a name stands
  * for every object that has it, every word of a body counts as a name, and dynamic SQL may reach everything that acts outside.
@@ -12,7 +12,14 @@ import { isTree, list, names, text, tree, type Tree } from '../../parser/tree.ts
 import type { CatalogFacts, Reach } from '../contract.ts'
 import type { NamedRelation } from '../named-relations.ts'
 import type { UserFunction, UserFunctions } from './functions.ts'
-import { anyCode, lockingCode, summarizeSource, withKnownNames, type CodeSummary } from './summary.ts'
+import {
+  anyCode,
+  conditionalUpsert,
+  lockingCode,
+  summarizeSource,
+  withKnownNames,
+  type CodeSummary,
+} from './summary.ts'
 
 /** A statement with more names counts as reaching any code, because each name costs a call to the main thread. */
 const namesMax = 256
@@ -21,7 +28,7 @@ const accessShareMode = 1
 
 function summarizeStatement(statement: Tree, facts: CatalogFacts): CodeSummary {
   const found: string[] = []
-  let [actsOutside, takesLocks] = [false, false]
+  let [actsOutside, takesLocks, skipsWrites] = [false, false, false]
   some(statement, (node) => {
     const { CopyStmt: copy, LockStmt: lock, DoStmt: block } = node
     // `t.f` may call the function f.
@@ -30,6 +37,8 @@ function summarizeStatement(statement: Tree, facts: CatalogFacts): CodeSummary {
     found.push(...fields.filter((name) => facts.isUserFunctionName(name)))
     if (isTree(node['ExecuteStmt'])) found.push('execute')
     takesLocks ||= list(node['lockingClause']).length > 0 || (isTree(lock) && lock['mode'] !== accessShareMode)
+    const upsert = tree(node['onConflictClause'])
+    skipsWrites ||= upsert['action'] === 'ONCONFLICT_UPDATE' && upsert['whereClause'] !== undefined
     if (isTree(copy))
       actsOutside ||= copy['is_program'] === true || (copy['filename'] !== undefined && copy['is_from'] !== true)
     for (const option of isTree(block) ? list(block['args']) : []) {
@@ -39,10 +48,11 @@ function summarizeStatement(statement: Tree, facts: CatalogFacts): CodeSummary {
       found.push(...code.names)
       actsOutside ||= defname === 'language' ? value !== 'plpgsql' : code.actsOutside
       takesLocks ||= code.takesLocks
+      skipsWrites ||= code.skipsWrites
     }
     return false
   })
-  return withKnownNames(found, actsOutside, takesLocks)
+  return withKnownNames(found, { actsOutside, takesLocks, skipsWrites })
 }
 
 /**
@@ -61,13 +71,15 @@ export function reachOf(statement: Tree, facts: CatalogFacts, runsCode: boolean,
   const mayHideLocks = isTree(statement['ExecuteStmt']) || own.names.size > namesMax
   const takesLocks =
     own.takesLocks || used.some((name) => (name !== anyCode || mayHideLocks) && facts.mayTakeLocks(name))
-  return { ...(actsOutside && { actsOutside }), ...(takesLocks && { takesLocks }) }
+  const skipsWrites = own.skipsWrites || used.some((name) => facts.maySkipWrites(name))
+  return { ...(actsOutside && { actsOutside }), ...(takesLocks && { takesLocks }), ...(skipsWrites && { skipsWrites }) }
 }
 
 /** The same for a query that is too long to be parsed. */
 export const reachOfUnparsed = (sql: string, facts: CatalogFacts): Reach => ({
   ...(facts.mayActOutside(anyCode) && { actsOutside: true }),
   ...((facts.mayTakeLocks(anyCode) || lockingCode.test(sql)) && { takesLocks: true }),
+  ...((facts.maySkipWrites(anyCode) || conditionalUpsert.test(sql)) && { skipsWrites: true }),
 })
 
 export interface ReachCatalog {
@@ -80,12 +92,12 @@ export interface ReachCatalog {
   readonly hasForeignServers: boolean
 }
 
-/** Implements the two lookups for one version of the catalog. */
+/** Implements the lookups for one version of the catalog. */
 export function createReachFinder({
   functions,
   relations,
   hasForeignServers,
-}: ReachCatalog): Pick<CatalogFacts, 'mayActOutside' | 'mayTakeLocks'> {
+}: ReachCatalog): Pick<CatalogFacts, 'mayActOutside' | 'mayTakeLocks' | 'maySkipWrites'> {
   const found: Partial<Record<keyof Reach, boolean>> = {}
   const anyHas = (effect: keyof Reach): boolean =>
     (found[effect] ??=
@@ -99,7 +111,12 @@ export function createReachFinder({
           ...[...object.functions, ...object.rules.functions].flatMap((oid) => functions.byOid.get(oid) ?? []),
           ...[...object.also, ...object.rules.relations].flatMap((oid) => relations.withOid(oid) ?? []),
         ]
+  const maySkip = ([oid, isOnDelete]: NamedRelation['beforeTriggers'][number]): boolean => {
+    const returns = functions.byOid.get(oid)?.returns()
+    return returns !== 'old' && (isOnDelete || returns !== 'new or old')
+  }
   const has = (object: UserFunction | NamedRelation, effect: keyof Reach): boolean => {
+    if (!('summary' in object) && effect === 'skipsWrites') return object.beforeTriggers.some(maySkip)
     if (!('summary' in object)) return effect === 'actsOutside' ? object.isForeign : object.rules.takesLocks
     const summary = object.summary()
     return summary[effect] || (effect === 'actsOutside' && summary.names.has(anyCode) && anyHas(effect))
@@ -114,5 +131,9 @@ export function createReachFinder({
     }
     return false
   }
-  return { mayActOutside: reaches('actsOutside'), mayTakeLocks: reaches('takesLocks') }
+  return {
+    mayActOutside: reaches('actsOutside'),
+    mayTakeLocks: reaches('takesLocks'),
+    maySkipWrites: reaches('skipsWrites'),
+  }
 }

@@ -18,6 +18,7 @@ const externalName = /^(?:dblink(?:_exec|_send_query|_open)?|lo_export|pg_file_(
 /** The words with which code runs SQL that it has computed. */
 const dynamicName = /^(?:execute|query_to_xml.*|ts_stat|ts_rewrite|crosstab\d?|connectby|xpath_table)$/
 const serverCopy = /\bcopy\b[^;]*\b(?:to|program)\b/i
+export const conditionalUpsert = /\bdo\s+update\b[^;]*\bwhere\b/i
 export const lockingCode =
   /\bfor\s+(?:no\s+key\s+update|update|key\s+share|share)\b|\block\s+(?:table\b|\S+\s*(?:[;,']|in\b|nowait\b))/i
 
@@ -27,12 +28,16 @@ export function summarizeSource(source: string): CodeSummary {
   const words = [/[\w\u0080-\uffff]+/g, /[\w$\u0080-\uffff]+/g].flatMap((word) => source.match(word) ?? [])
   const quoted = [...source.matchAll(/"(?=((?:[^"]|""){1,63})")/g)].map(([, name = '']) => name.replaceAll('""', '"'))
   const folded = words.map((word) => word.replaceAll(/[A-Z]+/g, (upper) => upper.toLowerCase()))
-  return withKnownNames([...folded, ...quoted], serverCopy.test(source), lockingCode.test(source))
+  return withKnownNames([...folded, ...quoted], {
+    actsOutside: serverCopy.test(source),
+    takesLocks: lockingCode.test(source),
+    skipsWrites: conditionalUpsert.test(source),
+  })
 }
 
 /** Adds the effects of the names that need no look-up. */
-export function withKnownNames(found: readonly string[], actsOutside: boolean, takesLocks: boolean): CodeSummary {
+export function withKnownNames(found: readonly string[], own: Omit<CodeSummary, 'names'>): CodeSummary {
   const all = new Set(found.filter((name) => name !== anyCode))
   if (found.some((name) => dynamicName.test(name))) all.add(anyCode)
-  return { names: all, actsOutside: actsOutside || found.some((name) => externalName.test(name)), takesLocks }
+  return { ...own, names: all, actsOutside: own.actsOutside || found.some((name) => externalName.test(name)) }
 }

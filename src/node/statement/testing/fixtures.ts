@@ -60,6 +60,7 @@ export const fixtureContext: CatalogFacts = {
   hasUserOperators: false,
   hasUserCasts: false,
   mayActOutside: () => false,
+  maySkipWrites: () => false,
   mayTakeLocks: () => false,
 }
 

@@ -237,10 +237,37 @@ BEGIN
     CASE WHEN pg_catalog.current_setting('transaction_isolation') IN ('read committed', 'read uncommitted') THEN ' rc' END);
 END $$;
 
+-- A write locks its row before ON CONFLICT DO UPDATE … WHERE or a BEFORE trigger can skip it, but takes no RowShareLock
+-- on the table. This function takes that lock, so that locks_since() searches the table. It never waits, because the
+-- transaction holds a stronger one.
+CREATE OR REPLACE FUNCTION allwrite.lock_written_tables() RETURNS void
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  written regclass;
+BEGIN
+  FOR written IN
+    SELECT c.oid FROM pg_lock_status() l,
+           LATERAL (SELECT k.oid FROM pg_class k WHERE k.oid = l.relation AND k.relkind = 'r'
+                       AND allwrite.is_user_table(k) OFFSET 0) c
+     WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.locktype = 'relation' AND l.mode = 'RowExclusiveLock'
+  LOOP
+    EXECUTE format('LOCK TABLE ONLY %s IN ROW SHARE MODE', written);
+  END LOOP;
+END $$;
+
+-- Like capture_locking(), for a transaction that may have skipped a write.
+CREATE OR REPLACE FUNCTION allwrite.capture_skipping(secret text, nonce text, since pg_lsn) RETURNS text
+LANGUAGE plpgsql VOLATILE AS $$
+BEGIN
+  IF allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL THEN PERFORM allwrite.lock_written_tables(); END IF;
+  RETURN allwrite.capture_locking(secret, nonce, since);
+END $$;
+
 -- Like capture_locking(), for code that runs as the agent's role, inside COMMIT.
 CREATE OR REPLACE FUNCTION allwrite.capture_held(nonce text, since pg_lsn) RETURNS text
 LANGUAGE plpgsql VOLATILE AS $$
 BEGIN
+  PERFORM allwrite.lock_written_tables();
   RETURN pg_catalog.concat(allwrite.capture(nonce), ' ', allwrite.locks_since(since),
     CASE WHEN pg_catalog.current_setting('transaction_isolation') IN ('read committed', 'read uncommitted') THEN ' rc' END);
 END $$;
