@@ -70,6 +70,10 @@ export async function runBulkLoad(
   })
   if (!restarts || first.error) return first
   return runAsLoad(core, options, load, (sent) =>
-    runCopy(core, query, { ...sent, hidesCopyIn: true }, (watch) => watch.relay(() => buffered.shift())),
+    runCopy(core, query, { ...sent, hidesCopyIn: true }, async (watch) => {
+      // A cancel that arrived between the two commands may have found the backend idle.
+      if (core.bruteForce.passedCount !== passedCount) await core.bruteForce.passCancel()
+      return watch.relay(() => buffered.shift())
+    }),
   )
 }
