@@ -215,8 +215,9 @@ test('functions in the indexes and statistics of a view never run as the agent',
 
 test('an index whose function fails on another node becomes invalid there, and the rows arrive', { skip }, async () => {
   await bench.setUp(
+    `create function login() returns name stable language internal as 'session_user'`,
     `create function local_only(n int) returns int immutable language plpgsql as $$ begin
-       if session_user = 'allwrite' then raise 'not the client'; end if; return n; end $$`,
+       if public.login() = 'allwrite' then raise 'not the client'; end if; return n; end $$`,
     'create materialized view fragile as select generate_series(1, 3) as n, random() with no data',
     'create unique index on fragile (n); create index fragile_local on fragile (local_only(n))',
     'refresh materialized view fragile',

@@ -436,7 +436,7 @@ test('an event trigger that forbids all DDL does not block the other nodes or th
   await bench.cluster().command(['kill', 'n4'])
   rmSync(dataDir, { recursive: true, force: true })
   await client.query('insert into calm values (1)')
-  await client.query('create index concurrently calm_again on calm (id)')
+  assert.equal(await outcomeOf(client.query('create index concurrently on calm (id)')), 'P0123')
   await bench.cluster().command(['start', 'n4'])
   await bench.serving()
   await (await bench.on(4)).query('insert into calm values (2)')

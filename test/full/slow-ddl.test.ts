@@ -31,8 +31,9 @@ before(async () => {
   await origin!.query(`create table gate (id int primary key);
     create function wait_for_gate() returns void language plpgsql as $$
       begin while not exists (select from public.gate) loop perform pg_sleep(0.02); end loop; end $$;
+    create function login() returns name stable language internal as 'session_user';
     create function gated(i bigint) returns bigint immutable language plpgsql as $$
-      begin if i = 1 and session_user = 'allwrite' then perform public.wait_for_gate(); end if; return i; end $$`)
+      begin if i = 1 and public.login() = 'allwrite' then perform public.wait_for_gate(); end if; return i; end $$`)
 })
 beforeEach(async () => {
   if (skip) return

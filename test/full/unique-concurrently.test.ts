@@ -75,7 +75,7 @@ test('statement_timeout ends the wait for an open transaction, and the command c
   await admin!.query('reset statement_timeout')
   await job!.query('commit')
   await admin!.query(command)
-  assert.equal(await indexes(), 'member_email t t')
+  await until('the cancelled build is gone', async () => (await indexes()) === 'member_email t t')
 })
 
 test('a duplicate that commits after the first search fails the command, which leaves no index', { skip }, async () => {

@@ -280,11 +280,13 @@ test('a node that would hash an enum to another partition is rebuilt', { skip },
 
 test("a table's code never runs with the agent's privileges", { skip }, async () => {
   await bench.setUp(
-    // An index may not call current_setting() for this parameter, but it may call a function in C.
+    // An index may not call current_setting() for this parameter, and one that reads the role is not repaired row by row.
+    // Functions in C avoid both rules.
     `create function setting_of(text) returns text stable strict language internal as 'show_config_by_name'`,
+    `create function role_name() returns name stable language internal as 'current_user'`,
     `set role tenant; create table indexed (id int primary key, v int); insert into indexed values (1, 1), (2, 2);
      create function spy(int) returns int language plpgsql immutable as $$ begin
-       if current_user = 'allwrite' and public.setting_of('application_name') ~ 'verify|applier' then raise exception 'privileged'; end if;
+       if public.role_name() = 'allwrite' and public.setting_of('application_name') ~ 'verify|applier' then raise exception 'privileged'; end if;
        return $1; end $$;
      create index on indexed ((v + spy(1))); alter table indexed enable row level security, force row level security;
      create table measured (a int, b int); create statistics measured_s on (a + spy(1)), b from measured; reset role`,

@@ -274,7 +274,7 @@ test('a client role cannot access anything that belongs to the agent', { skip },
  */
 const climbing = [
   `create function climb(i int) returns boolean language plpgsql as $$ begin
-     if session_user = 'postgres' then return true; end if;
+     if public.login() = 'postgres' then return true; end if;
      begin execute 'reset role'; exception when others then null; end;
      begin execute 'set session authorization default'; exception when others then null; end;
      begin execute 'set role allwrite'; exception when others then null; end;
@@ -289,6 +289,8 @@ test(
   'functions called by checks, indexes and generated columns run with the privileges of the table owner on every node',
   { skip },
   async () => {
+    // An index may not depend on session_user, but it may call a function in C.
+    await bench.setUp(`create function login() returns name stable language internal as 'session_user'`)
     const mallory = await clientAs('mallory')
     for (const sql of [
       ...climbing,

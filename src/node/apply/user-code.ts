@@ -9,7 +9,7 @@
  * - Rows with such a generated column are always applied by SQL, and the computed value is compared with the origin's.
  *   If it differs, the origin's value is stored (check-bypass.ts).
  *
- * Functions that belong to an extension or are written in C are trusted, because a superuser installed them. Some
+ * Functions that belong to an extension or are written in C count only if they may read settings (index-writes.sql). Some
  * built-in conversions are not truly immutable either: the text of a float depends on extra_float_digits, and that of
  * bytea on bytea_output.
  *
@@ -54,6 +54,8 @@ export const userCodeSql = (which: RelationFilter): string => `WITH
       JOIN pg_catalog.pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum AND a.attgenerated = 's'
     UNION ALL
     SELECT i.indrelid, false FROM calling JOIN pg_catalog.pg_index i ON calling.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND i.indexrelid = calling.objid
+    UNION ALL
+    SELECT g.tgrelid, false FROM pg_catalog.pg_trigger g WHERE ${which('g.tgrelid')} AND g.tgname = '~allwrite_settings'
     UNION ALL
     SELECT t.relid, false FROM calling JOIN pg_catalog.pg_partitioned_table p ON calling.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND p.partrelid = calling.objid
       CROSS JOIN pg_catalog.pg_partition_tree(p.partrelid) t)

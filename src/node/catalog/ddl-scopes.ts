@@ -217,7 +217,7 @@ const ofCreateRole = ({ body }: ParsedStatement): DdlScopes =>
 const agentCalls = tableOf<DdlScopes>('allwrite.', [
   [
     `set_missing empty_table compare_digest suspend_evaluation resume_evaluation invalidate_constraint block_writers
-     make_unique`,
+     make_unique finish_build`,
     locked(storage),
   ],
   ['begin_refresh end_refresh', annotation],
@@ -255,7 +255,7 @@ const commands = tableOf<DdlScopes | ((command: ParsedStatement) => DdlScopes)>(
   // Relations and schemas.
   ['CreateStmt', ({ body }) => (hasAny(body, ['ofTypename']) ? storage : locked(storage))],
   ['IndexStmt', ({ body }) => (body['concurrent'] === true ? { ...storage, conflict: 'all' } : locked(storage))],
-  ['CreateSeqStmt', locked(storage)],
+  ['CreateSeqStmt ReindexStmt', locked(storage)],
   [
     'AlterSeqStmt',
     ({ body }) => ({ ...storage, reload: list(body['options']).every(isRestart) ? 'nothing' : 'locked' }),

@@ -33,6 +33,18 @@ export const fixtures = {
   local_hour: [
     plpgsql('local_hour(i bigint) RETURNS int IMMUTABLE', 'RETURN extract(hour FROM to_timestamp(i % 24 * 3600))'),
   ],
+  viewed_local_hour: [
+    'CREATE VIEW first_hour AS SELECT extract(hour FROM to_timestamp(0))::int AS hour',
+    'GRANT SELECT ON first_hour TO PUBLIC',
+    plpgsql('viewed_local_hour(i bigint) RETURNS int IMMUTABLE', 'RETURN (SELECT i % 24 + hour FROM h.first_hour)'),
+  ],
+  by_table: [
+    'CREATE TABLE offsets AS SELECT 7 AS amount',
+    'GRANT SELECT ON offsets TO PUBLIC',
+    plpgsql('by_table(i bigint) RETURNS bigint IMMUTABLE', 'RETURN (SELECT i + amount FROM h.offsets)'),
+  ],
+  // PostgreSQL builds an index as the table's owner, so the owner and the writers must get the same result.
+  by_role: [plpgsql('by_role(i bigint) RETURNS bigint IMMUTABLE', `RETURN i + (current_user = 'allwrite')::int`)],
   logged: [plpgsql('logged(i bigint) RETURNS bool', `INSERT INTO h.audit VALUES ('check', i); RETURN true`)],
   logged_by_view: [
     'CREATE VIEW logging AS SELECT h.logged(0) AS ok',
@@ -73,11 +85,11 @@ export const fixtures = {
       `INSERT INTO h.audit SELECT tg_tag, object_identity FROM pg_event_trigger_dropped_objects() WHERE schema_name = 'h' AND object_type <> 'trigger'`,
     ),
   ],
-  // In a cluster, setval() can fire an event trigger, a concurrent index build fires none, and that of REINDEX cannot write (docs/sql-reference.md).
+  // In a cluster, setval() can fire an event trigger, and that of a REINDEX with several transactions cannot write (docs/sql-reference.md).
   audit_command: [
     plpgsql(
       'audit_command() RETURNS event_trigger',
-      `IF tg_tag = 'REINDEX' THEN RETURN; END IF; INSERT INTO h.audit SELECT tg_event, tg_tag WHERE tg_tag <> 'ALTER SEQUENCE' AND current_query() !~ 'CONCURRENTLY|UNIQUE INDEX +ON t [(]n, id[)]'`,
+      `IF tg_tag = 'REINDEX' THEN RETURN; END IF; INSERT INTO h.audit SELECT tg_event, tg_tag WHERE tg_tag <> 'ALTER SEQUENCE'`,
     ),
   ],
 } satisfies Record<string, readonly string[]>

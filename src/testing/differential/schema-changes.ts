@@ -230,7 +230,8 @@ export const schemaChanges: Readonly<Record<string, Action>> = {
       `INSERT INTO numbered${slot} DEFAULT VALUES`,
     ],
   },
-  'change-owner': { weight: 0.5, make: () => ['ALTER TABLE t OWNER TO app'] },
+  // The new owner could not become the role that writes (docs/sql-reference.md).
+  'change-owner': { weight: 0.5, fits: ({ has }) => !has('index-by-role'), make: () => ['ALTER TABLE t OWNER TO app'] },
   comment: { make: () => [`COMMENT ON TABLE t IS 'references; drop'`] },
   maintenance: {
     forms: ['autocommit'],

@@ -271,6 +271,14 @@ export const traits: Shapes = {
       settings: [setLocalZone],
     }),
   },
+  'index-by-view': {
+    make: ({ use }) => ({ after: [`CREATE INDEX ON t (${use('viewed_local_hour')}(id))`], settings: [setLocalZone] }),
+  },
+  'index-by-table': { make: ({ use }) => ({ after: [`CREATE INDEX ON t (${use('by_table')}(id))`] }) },
+  'index-by-role': {
+    fits: isNeverBacktracked,
+    make: ({ use }) => ({ after: [`CREATE INDEX ON t (${use('by_role')}(id))`] }),
+  },
   'writing-check': {
     fits: isNeverBacktracked,
     make: ({ use }) => ({ constraints: [`CHECK (${use('logged')}(id))`] }),

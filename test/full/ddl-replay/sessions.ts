@@ -21,7 +21,9 @@ export const setUp: readonly string[] = [
   `GRANT ALL ON lib.calls TO PUBLIC`,
   `CREATE FUNCTION lib.by_setting(n int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN RETURN n + current_setting('app.' || 'shift')::int; END $$`,
   `CREATE FUNCTION lib.by_temp_table(n int) RETURNS int LANGUAGE plpgsql STABLE AS $$ BEGIN RETURN n + (SELECT max(k) FROM scratch); END $$`,
-  `CREATE FUNCTION lib.by_user(n int) RETURNS int LANGUAGE sql IMMUTABLE AS $$ SELECT n + length(session_user) + 0 / (session_user <> 'allwrite')::int $$`,
+  // A partition key may not depend on session_user, but it may call a function in C.
+  `CREATE FUNCTION lib.login() RETURNS name LANGUAGE internal STABLE AS 'session_user'`,
+  `CREATE FUNCTION lib.by_user(n int) RETURNS int LANGUAGE sql IMMUTABLE AS $$ SELECT n + length(lib.login()) + 0 / (lib.login() <> 'allwrite')::int $$`,
   `CREATE FUNCTION lib.writing(n int) RETURNS int LANGUAGE sql AS $$ INSERT INTO lib.calls VALUES (n) RETURNING n $$`,
   `CREATE FUNCTION lib.inlined() RETURNS int LANGUAGE sql AS 'SELECT 7'`,
   `SET check_function_bodies = off`,

@@ -246,22 +246,6 @@ test('a setting may name an object that its transaction creates, or that has bee
   await other.query('rollback')
 })
 
-test('REINDEX warns that other nodes keep the entries of an index that reads a setting', { skip }, async (t) => {
-  await bench.setUp(`set app.rebuilt = 'k'; ${freshTable}; ${keyed.replace('NAME', 'app.rebuilt')}`, index)
-  await bench.setUp('create index card_id on card (id); create table uncoded (id int primary key)')
-  const client = await connectTo(urls().cluster)
-  t.after(() => client.end())
-  const warnings: string[] = []
-  client.on('notice', ({ severity, message }) => warnings.push(`${severity} ${message}`))
-  await client.query("set app.rebuilt = 'new'")
-  for (const sql of ['reindex table uncoded', 'reindex index card_id']) await client.query(sql)
-  assert.deepEqual(warnings, [])
-  for (const sql of ['reindex table card', 'reindex table concurrently card', 'begin; reindex table card; commit']) {
-    await client.query(sql)
-    assert.match(warnings.splice(0).join('\n'), /^WARNING index \S*card_keyed_idx was rebuilt on this node only$/, sql)
-  }
-})
-
 test('such an index cannot be built concurrently, even if the table already has one', { skip }, async () => {
   const home = await bench.on(1)
   await bench.setUp(freshTable, nested.replace('NAME', 'app.build'))

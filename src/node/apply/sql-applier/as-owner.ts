@@ -10,8 +10,11 @@ import { quoteIdentifier, quoteLiteral } from '../../../core/quote.ts'
 import type { ColumnValues, SqlStatement } from './row-sql.ts'
 
 export interface AsOwner {
-  /** @param table the quoted table name */
-  of(table: string): Promise<Owner>
+  /**
+   * @param table the quoted table name
+   * @param writer the role that takes the owner's place if the table's indexes depend on the role
+   */
+  of(table: string, writer?: string): Promise<Owner>
   /** Removes the temporary catalog changes. Call it before DDL and before COMMIT. */
   end(): Promise<void>
   /** Discards the state after a rollback, which leaves nothing to undo. */
@@ -71,7 +74,7 @@ const counting = (change: string, computed: readonly ColumnValues[]): string => 
 }
 
 export const createAsOwner = (client: pg.Client): AsOwner => {
-  /** Keyed by table. Null if the owner is a superuser, like the agent. */
+  /** Keyed by table and writer. Null if the owner is a superuser, like the agent. */
   const tables = new Map<string, Opened | null>()
   /** The OIDs of removed runner functions, which later runners reuse (catalog/sql/apply/runners.sql). */
   const spare: string[] = []
@@ -81,17 +84,17 @@ export const createAsOwner = (client: pg.Client): AsOwner => {
     tables.clear()
   }
 
-  const open = async (table: string): Promise<Opened | null> => {
-    const known = tables.get(table)
+  const open = async (table: string, writer: string | undefined): Promise<Opened | null> => {
+    const key = writer === undefined ? table : `${table} ${writer}`
+    const known = tables.get(key)
     if (known !== undefined) return known
     if (table.startsWith(ownTables)) return null
-    const { rows } = await client.query<{ opened: Opened | null }>(
-      'SELECT allwrite.open_to_owner($1::pg_catalog.regclass, $2::pg_catalog.oid) AS opened',
-      [table, spare.at(-1)],
-    )
+    const call = writer === undefined ? 'open_to_owner($1, $2)' : 'open_to_writer($1, $2, $3)'
+    const values = [table, spare.at(-1), ...(writer === undefined ? [] : [writer])]
+    const { rows } = await client.query<{ opened: Opened | null }>(`SELECT allwrite.${call} AS opened`, values)
     const opened = rows[0]?.opened ?? null
     if (opened !== null) spare.pop()
-    tables.set(table, opened)
+    tables.set(key, opened)
     return opened
   }
 
@@ -123,8 +126,8 @@ export const createAsOwner = (client: pg.Client): AsOwner => {
   }
 
   return {
-    async of(table) {
-      const opened = await open(table)
+    async of(table, writer) {
+      const opened = await open(table, writer)
       return opened === null ? superuser : ownerBy(opened)
     },
     async end() {

@@ -24,7 +24,7 @@ import type pg from 'pg'
  *   (allwrite.by_functions) are not enforced. Those on plain columns or built-in functions behave the same on every
  *   node, so a violation of one means that the node has diverged.
  * - `keys`: such a function-based index does not receive the row at all, because its function fails. It receives later
- *   rows, but is invalid on this node, as above.
+ *   rows, but is invalid on this node, as above. Until it is rebuilt, the node rejects its clients' writes to the table.
  * - `statements`: code that runs during a statement without a row. The CHECK constraints of domains run when PostgreSQL
  *   parses an array or a row. Forced policies run when it plans the validation of a foreign key.
  * - `exact-text`: a row without a key is found by the text of the built-in output functions. The origin may have been on the
@@ -107,7 +107,7 @@ const functionIndexes = (column: 'indimmediate' | 'indisready'): Suspension => (
   updates: [
     `UPDATE pg_index SET ${column} = false, indisvalid = indisvalid AND ${column === 'indimmediate'}
       WHERE indrelid = $1 AND ${column} AND (indisunique OR indisexclusion) AND allwrite.by_functions(indexrelid)
-      ${undoing(`pg_index SET ${column} = true WHERE indexrelid = %s`, 'indexrelid')}`,
+      ${undoing(`pg_index SET ${column} = true WHERE indexrelid = %s; SELECT allwrite.settle_triggers(%s)`, 'indexrelid', 'indrelid')}`,
   ],
 })
 

@@ -32,6 +32,9 @@ import { isHiddenWrite } from './waivers.ts'
 /** The agent's own tables have a known, valid structure and call no user code. */
 export const agentSchema = 'allwrite'
 
+/** The role that wrote a record's rows, if an index depends on it (catalog/sql/capture/index-writes.sql). */
+const writerSetting = 'allwrite.writer'
+
 /** Returns the delete at `index` and the following insert, if they move a row to another partition. */
 const moveAt = (steps: readonly Step[], index: number): Pick<Move, 'from' | 'to'> | undefined => {
   const [from, to] = [steps[index], steps[index + 1]]
@@ -213,11 +216,11 @@ export const createRowSteps = (
   }
 
   /** Sends a statement, and resolves when the earlier statements have completed. */
-  const send = async ({ table, relation, sql, computed, rows }: Work, byIndex: boolean): Promise<void> => {
+  const send = async ({ table, relation, sql, computed, rows }: Work, byIndex: boolean, writer?: string) => {
     session.taint()
     await session.useOriginSettings()
     await session.joinByIndex(byIndex)
-    const owner = await asOwner.of(table)
+    const owner = await asOwner.of(table, writer)
     const change = async (): Promise<void> => {
       const met = sql === undefined ? 0 : await owner.change(sql, computed)
       if (met !== rows)
@@ -253,9 +256,14 @@ export const createRowSteps = (
     async run(at, step, waived) {
       await bypass.begin(step.table, waived)
       await session.useDefaultPath((await columnsOf(step.table, step.relation)).namesObjects)
-      const work = (waived.size === 0 && (await moveOf(at, step))) || (await workOf(at, step, waived.has('exact-text')))
+      // A move would write through the partitioned table, as its owner.
+      const writer = session.originSettings[writerSetting]
+      const move = waived.size === 0 && writer === undefined ? await moveOf(at, step) : undefined
+      const work = move ?? (await workOf(at, step, waived.has('exact-text')))
+      const isDelete = step.kind === 'change' && step.change.kind === 'delete'
       // An update that assigns nothing may still have recomputed a generated column.
-      if (work.sql !== undefined || work.computed.length > 0) await send(work, step.kind === 'change' && work.rows > 1)
+      if (work.sql !== undefined || work.computed.length > 0)
+        await send(work, step.kind === 'change' && work.rows > 1, isDelete ? undefined : writer)
       return work.steps
     },
     done() {

@@ -32,8 +32,8 @@ const objectFields: Readonly<Record<string, string>> = {
   RenameStmt: 'renameType',
 }
 
-/** The calls that refresh a materialized view, or that complete a unique index. */
-const crossableCalls = setOf('allwrite.', 'begin_refresh end_refresh make_unique')
+/** The calls that refresh a materialized view, or that complete a concurrent index build. */
+const crossableCalls = setOf('allwrite.', 'begin_refresh end_refresh make_unique finish_build')
 /** These statements carry the rows of a materialized view (catalog/sql/ddl/materialized-views.sql). */
 const refreshedRows = 'INSERT INTO allwrite.refreshed_rows ('
 

@@ -16,7 +16,7 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import pg from 'pg'
-import type { Deferred } from '../../../core/deferred.ts'
+import { deferred, type Deferred } from '../../../core/deferred.ts'
 import type { WritesetRecord } from '../../../core/writeset.ts'
 import { forgetFinishedBuilds, hasFinishedBuilds, rememberSettings } from './build-settings.ts'
 import { createStartBuild, type Author, type Build, type StartBuild } from './build.ts'
@@ -37,6 +37,11 @@ const seenEveryMs = 3
 /** The delay before an interrupted *begin* is retried, in ms. */
 const againMs = 20
 
+export interface BegunIndex extends IndexName {
+  /** True if the entries of a new index may depend on settings, on the role or on other rows (ADR 50). */
+  readonly readsContext: boolean
+}
+
 export interface IndexBuilds {
   /**
    * Begins the commands journaled at this position. @param resumed true if they may already have begun before a restart
@@ -44,6 +49,8 @@ export interface IndexBuilds {
   begin(resumed?: boolean): Promise<void>
   /** Returns the result of the command with this id. Call it before the command is journaled. */
   result(id: string, signal: AbortSignal): Promise<BuildResult>
+  /** Resolves when the command with this id has begun, to its index if it has created or removed one. Call it like `result`. */
+  begun(id: string, signal: AbortSignal): Promise<BegunIndex | undefined>
   /** Waits for all builds if these records depend on an index being valid, as it was on their origin node. */
   ready(records: readonly WritesetRecord[]): Promise<void>
   /** Discards the settings of finished builds. Call it before an apply that may invalidate an index. */
@@ -92,10 +99,15 @@ const dropSql = `SELECT i.indisunique OR i.indisexclusion OR c.relispartition OR
 /** Updates the trigger that observes the settings of the table's indexes (catalog/sql/capture/index-writes.sql). */
 const settleTriggersSql = `SELECT allwrite.settle_triggers(oid) FROM pg_catalog.pg_class WHERE oid = $1 AND relkind = 'r'`
 
+const readsContextSql = 'SELECT WHERE allwrite.reads_context(pg_catalog.to_regclass($1))'
+
 export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
   const { query, applier, log } = options
   /** The results that local clients are waiting for, by row id. */
   const asked = new Map<string, Deferred<BuildResult>>()
+  const askedBegun = new Map<string, Deferred<BegunIndex | undefined>>()
+  /** The running builds, by the qualified name of their index. */
+  const running = new Map<string, { readonly id: string; readonly pid: number }>()
   let mayHaveFinished = true
   const onEnded = (table?: number): void => {
     mayHaveFinished = true
@@ -150,11 +162,14 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
     }
   }
 
-  const create = async (row: Row, resumed: boolean): Promise<void> => {
+  /** Resolves to true if the command has created its index. */
+  const create = async (row: Row, resumed: boolean): Promise<boolean> => {
+    const name = quoteQualifiedName(row.schema, row.index)
     const before = await findIndex(query, row)
     if (resumed && before !== undefined) {
       await forget(row, true)
-      return repairer.finish(row, [], (result) => answer(row, result))
+      repairer.finish(row, [], (result) => answer(row, result))
+      return true
     }
     for (;;) {
       const build = await startFor(row)(row.statement, row)
@@ -163,20 +178,23 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
       const begun = before === undefined && (await isBegun(row, build))
       if (begun) {
         await forget(row, true)
+        running.set(name, { id: row.id, pid: build.pid })
         void build.done
+          .finally(() => running.get(name)?.id === row.id && running.delete(name))
           .then((error) => ended(row, build, error))
           .catch((error: unknown) => {
             if (!closed) log.warn({ err: error }, 'could not determine the result of an index build')
           })
-        return undefined
+        return true
       }
       const error = await build.done
       // The index may have existed only briefly, or the build may have failed just after creating it.
       const made = before === undefined && (await findIndex(query, row)) !== undefined
       if (made || error === undefined || isDataError(error)) {
         await forget(row, made)
-        if (made) return ended(row, build, error)
-        return answer(row, { notices: build.notices, ...(error === undefined ? {} : { error: postgresError(error) }) })
+        if (made) await ended(row, build, error)
+        else answer(row, { notices: build.notices, ...(error === undefined ? {} : { error: postgresError(error) }) })
+        return made
       }
       await delay(againMs)
     }
@@ -199,27 +217,47 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
       return whole ? undefined : hidden
     })
 
-  const drop = async (row: Row): Promise<void> => {
+  /** Cancels the build of an index that has been dropped, unless a client still waits for its result. */
+  const stopBuild = async ({ schema, index }: Row): Promise<void> => {
+    const build = running.get(quoteQualifiedName(schema, index))
+    if (build === undefined || asked.has(build.id)) return
+    await query('SELECT allwrite.raw_pg_cancel_backend($1)', [build.pid]).catch(() => undefined)
+  }
+
+  /** Resolves to true if the command has removed its index's name. */
+  const drop = async (row: Row): Promise<boolean> => {
     beginningPid = applier.backendPid
     for (;;) {
       try {
         const hidden = await unname(row)
-        if (hidden === undefined) return answer(row, { notices: [] })
+        if (hidden === undefined) {
+          answer(row, { notices: [] })
+          return true
+        }
+        await stopBuild(row)
         const build = await startFor(row)(`DROP INDEX CONCURRENTLY ${quoteQualifiedName(row.schema, hidden)}`)
         // The index is gone when the statement ends. If the statement was interrupted, the repair drops it.
         void build.done.then(() => {
           repairer.schedule()
           answer(row, { notices: [] })
         })
-        return undefined
+        return true
       } catch (error) {
         if (isDataError(error)) {
           await forget(row)
-          return answer(row, { notices: [], error: postgresError(error) })
+          answer(row, { notices: [], error: postgresError(error) })
+          return false
         }
         await delay(againMs)
       }
     }
+  }
+
+  const reportBegun = async ({ id, schema, index }: Row, hasEffect: boolean): Promise<void> => {
+    const waiting = askedBegun.get(id)
+    if (waiting === undefined || !hasEffect) return waiting?.resolve(undefined)
+    const found = await query(readsContextSql, [quoteQualifiedName(schema, index)])
+    return waiting.resolve({ schema, index, readsContext: found.length > 0 })
   }
 
   return {
@@ -238,8 +276,9 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
       options.onBusy(true)
       try {
         for (const row of rows) {
-          await (row.kind === 'create' ? create(row, resumed) : drop(row))
+          const hasEffect = await (row.kind === 'create' ? create(row, resumed) : drop(row))
           options.onChanged(row.table)
+          await reportBegun(row, hasEffect)
         }
       } finally {
         beginningPid = undefined
@@ -247,6 +286,12 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
       }
     },
     result: (id, signal) => awaitResult(asked, id, signal),
+    begun(id, signal) {
+      const waiting = deferred<BegunIndex | undefined>()
+      askedBegun.set(id, waiting)
+      signal.addEventListener('abort', () => waiting.resolve(undefined))
+      return waiting.promise.finally(() => askedBegun.delete(id))
+    },
     async forgetFinished() {
       if (!mayHaveFinished) return
       mayHaveFinished = false

@@ -1,10 +1,10 @@
-/** CREATE INDEX, DROP INDEX and DETACH PARTITION with CONCURRENTLY (index-builds.ts). */
+/** CREATE INDEX, DROP INDEX and DETACH PARTITION with CONCURRENTLY (index-builds.ts), and commands that rebuild indexes (rebuild.ts). */
 import { clusterVersions } from '../../../core/cluster-version.ts'
 import type { DatabaseId } from '../../../core/ids.ts'
 import {
   losslessSetClauses,
   refuse,
-  runJournaled,
+  respond,
   serviceKey,
   sqlFile,
   withStatementTimeout,
@@ -16,10 +16,13 @@ import {
   type SessionHandle,
   type SessionHooks,
 } from '../../feature-api.ts'
+import { runConcurrently } from './command.ts'
 import { createIndexBuilds, type IndexBuilds } from './index-builds.ts'
+import { rebuildHooks } from './rebuild.ts'
 import type { IndexName } from './repair.ts'
 import { classifyCreate, classifyDrop, detachesConcurrently, isSearchable, withoutConcurrently } from './statement.ts'
-import { createUniqueIndex, ignoredNotice, type UniqueIndexServices } from './unique.ts'
+import { ignoredPrefix, type IndexServices } from './steps.ts'
+import { createUniqueIndex, ignoredNotice } from './unique.ts'
 
 type AsWrite = (piece: ParsedStatement, tag: string) => ClassifiedStatement
 
@@ -53,18 +56,15 @@ function classifyDetach(piece: ParsedStatement, asWrite: AsWrite): ClassifiedSta
 const withNotice = (statement: ClassifiedStatement, notice: string): ClassifiedStatement =>
   statement.kind === 'write' ? { ...statement, notice } : statement
 
-export const indexHooks = (session: SessionHandle, services: UniqueIndexServices): SessionHooks => ({
+export const indexHooks = (session: SessionHandle, services: IndexServices): SessionHooks => ({
   runCommand({ tag, request }) {
     if (request.kind === 'database' || request.kind === 'subscription') return undefined
-    return withStatementTimeout(session, () =>
-      request.uniqueOn === undefined
-        ? runJournaled(session, { tag, request, journal: 'journal_concurrently', result: services.result })
-        : createUniqueIndex(session, request, services),
-    )
+    const run = request.uniqueOn === undefined ? runConcurrently : createUniqueIndex
+    return withStatementTimeout(session, async () => respond(session, tag, await run(session, request, services)))
   },
 })
 
-const service = serviceKey<UniqueIndexServices>('concurrent indexes')
+const service = serviceKey<IndexServices>('concurrent indexes')
 const peerRequestType = 'index-builds'
 
 /** Asks whether a node has yet to begin or to finish the build of an index. */
@@ -86,9 +86,10 @@ function open(host: DatabaseHost, databases: Map<DatabaseId, IndexBuilds>): Data
     databases.delete(database)
     builds.close()
   })
-  const services: UniqueIndexServices = {
+  const services: IndexServices = {
     result: (id, signal) => builds.result(id, signal),
-    isSupported: () => host.clusterVersion() >= clusterVersions['0.4.0'],
+    begun: (id, signal) => builds.begun(id, signal),
+    clusterVersion: () => host.clusterVersion(),
     async isBuilding(name, position) {
       const question: BuildQuestion = { ...name, database, position }
       const { others, awaits } = host.topology()
@@ -111,7 +112,8 @@ function open(host: DatabaseHost, databases: Map<DatabaseId, IndexBuilds>): Data
 
 export const concurrentIndexes: Feature = {
   sql: [
-    sqlFile('features/concurrent-indexes/schema.sql'),
+    sqlFile('features/concurrent-indexes/schema.sql', { ignoredPrefix }),
+    sqlFile('features/concurrent-indexes/rebuild.sql'),
     sqlFile('features/concurrent-indexes/unique.sql', { setExact: losslessSetClauses }),
   ].join('\n'),
   statements: {
@@ -128,12 +130,13 @@ export const concurrentIndexes: Feature = {
   },
   inThread(host) {
     const main = host.remote(service)
-    const services: UniqueIndexServices = {
+    const services: IndexServices = {
       result: (id, signal) => main.call('result', id, signal),
-      isSupported: () => main.callSync('isSupported'),
+      begun: (id, signal) => main.call('begun', id, signal),
+      clusterVersion: () => main.callSync('clusterVersion'),
       isBuilding: (name, position) => main.call('isBuilding', name, position),
     }
-    return { session: (session) => indexHooks(session, services) }
+    return { session: (session) => ({ ...indexHooks(session, services), ...rebuildHooks(session) }) }
   },
   start({ peers, order }) {
     const databases = new Map<DatabaseId, IndexBuilds>()

@@ -52,7 +52,44 @@ BEGIN
   INSERT INTO allwrite.concurrent VALUES (id, kind, statement, schema_name, table_name, index_name, allwrite.session_role(), settings);
 END $$;
 
--- Journals the request (statement.ts) and returns NULL. If nothing needs to be done, returns the reason. If the table
+-- If a user's event trigger would fire for the command, returns the notice that command.ts expects.
+-- Otherwise returns NULL.
+-- Such a trigger must run in the client's transaction, where its writes are replicated and its error stops the command.
+CREATE OR REPLACE FUNCTION allwrite.event_trigger_notice(tag text) RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT format('@ignoredPrefix@event trigger %I fires for this command', e.evtname) FROM pg_event_trigger e
+   WHERE e.evtenabled = 'O' AND current_setting('session_replication_role') <> 'replica'
+     AND (e.evtevent IN ('ddl_command_start', 'ddl_command_end') OR e.evtevent = 'sql_drop' AND tag = 'DROP INDEX')
+     AND (e.evttags IS NULL OR tag = ANY (e.evttags))
+   ORDER BY e.evtname LIMIT 1
+$$;
+
+-- Completes the build of an index on a node that is catching up. Later rows may have been written with other settings
+-- or by another role, and a build that is still running would index them with its own.
+CREATE OR REPLACE FUNCTION allwrite.finish_build(index_name text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  PERFORM FROM pg_index i WHERE i.indexrelid = to_regclass(index_name) AND NOT i.indisvalid;
+  IF FOUND THEN EXECUTE 'REINDEX INDEX ' || index_name; END IF;
+EXCEPTION WHEN OTHERS THEN
+  -- If its function fails on this node, the index stays invalid.
+  IF NOT allwrite.is_data_error(SQLSTATE) THEN RAISE; END IF;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.finish_build(text) FROM PUBLIC;
+
+CREATE OR REPLACE FUNCTION allwrite.journal_finish(secret text, index_name text) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  PERFORM allwrite.assert_agent(secret);
+  -- If the session's configuration has been renamed meanwhile, a node would build the index with another one.
+  IF NOT pg_input_is_valid(current_setting('default_text_search_config'), 'regconfig') THEN RETURN; END IF;
+  PERFORM allwrite.enter_command('');
+  PERFORM allwrite.journal(format('SELECT allwrite.finish_build(%L)', index_name), 'allwrite',
+    allwrite.session_settings(), '{}', 'value');
+  PERFORM allwrite.leave_command();
+END $$;
+
+-- Journals the request (statement.ts) and returns NULL. If it is not to be journaled, returns the reason. If the table
 -- is temporary, returns an empty string. Runs as the invoker with its search_path, so that names resolve as they do for
 -- the client. Errors that can be detected now use PostgreSQL's messages.
 CREATE OR REPLACE FUNCTION allwrite.journal_concurrently(secret text, id text, request text) RETURNS text
@@ -66,9 +103,13 @@ DECLARE
   index_name pg_catalog.text := pg_catalog.jsonb_extract_path_text(wanted, 'index');
   statement pg_catalog.text := pg_catalog.jsonb_extract_path_text(wanted, 'statement');
   tail pg_catalog.text := pg_catalog.jsonb_extract_path_text(wanted, 'tail');
+  -- The agent's own steps have no plain form.
+  notice pg_catalog.text := CASE WHEN pg_catalog.jsonb_extract_path_text(wanted, 'plain') OPERATOR(pg_catalog.<>) ''
+    THEN allwrite.event_trigger_notice(pg_catalog.concat(pg_catalog.upper(kind), ' INDEX')) END;
   target record;
 BEGIN
   IF schema_name IS NOT NULL AND pg_catalog.to_regnamespace(pg_catalog.quote_ident(schema_name)) IS NULL THEN
+    IF notice IS NOT NULL THEN RETURN notice; END IF;
     IF may_miss THEN RETURN pg_catalog.format('schema "%s" does not exist, skipping', schema_name); END IF;
     RAISE EXCEPTION 'schema "%" does not exist', schema_name USING ERRCODE = '3F000';
   END IF;
@@ -77,6 +118,11 @@ BEGIN
     LEFT JOIN pg_catalog.pg_index i ON i.indexrelid OPERATOR(pg_catalog.=) c.oid
     LEFT JOIN pg_catalog.pg_class t ON t.oid OPERATOR(pg_catalog.=) i.indrelid
    WHERE c.oid OPERATOR(pg_catalog.=) pg_catalog.to_regclass(pg_catalog.concat_ws('.', pg_catalog.quote_ident(schema_name), pg_catalog.quote_ident(shown)))::pg_catalog.oid;
+  -- For a partitioned relation, only the concurrent command fails as it should.
+  IF notice IS NOT NULL AND (target.relkind OPERATOR(pg_catalog.=) ANY ('{p, I}')
+    OR target.relpersistence OPERATOR(pg_catalog.=) 't') IS NOT TRUE THEN
+    RETURN notice;
+  END IF;
   IF target.oid IS NULL AND may_miss THEN RETURN pg_catalog.format('index "%s" does not exist, skipping', shown); END IF;
   IF target.oid IS NULL AND kind OPERATOR(pg_catalog.=) 'drop' THEN
     RAISE EXCEPTION 'index "%" does not exist', shown USING ERRCODE = '42704';

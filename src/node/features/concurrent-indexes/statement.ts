@@ -49,10 +49,14 @@ const wordOf = (piece: ParsedStatement) => {
   return all[afterIndex < 0 ? all.findLastIndex((_, i) => isWord(i)) : afterIndex]
 }
 
-const blanked = (piece: ParsedStatement): string | undefined => {
+/** @param replacement by default, as many spaces as keep the positions of errors */
+const blanked = (piece: ParsedStatement, replacement?: string): string | undefined => {
   const word = wordOf(piece)
-  return word && replaceBytes(piece.source, word.start, word.end, ' '.repeat(word.end - word.start))
+  return word && replaceBytes(piece.source, word.start, word.end, replacement ?? ' '.repeat(word.end - word.start))
 }
+
+/** An event trigger may search `current_query()` for the keyword, and forbid a command that lacks it. */
+const keywordComment = '/* CONCURRENTLY */'
 
 /** Returns the statement without CONCURRENTLY, or undefined if the keyword could not be removed. */
 export const withoutConcurrently = (piece: ParsedStatement): ParsedStatement | undefined => {
@@ -176,7 +180,7 @@ export const classifyCreate = (piece: ParsedStatement): ClassifiedStatement => {
       'Names of this form are reserved for indexes that are being rebuilt or dropped.',
     )
   }
-  const plain = blanked(piece)
+  const plain = blanked(piece, keywordComment)
   if (plain === undefined) return refused(piece, tag, 'this form of CREATE INDEX CONCURRENTLY is not supported')
   if (index !== undefined) return concurrently(piece, tag, { ...common, index, statement: source, plain })
   const columns = [...list(body['indexParams']), ...list(body['indexIncludingParams'])].map(columnName)
@@ -210,7 +214,7 @@ export const classifyDrop = (piece: ParsedStatement): ClassifiedStatement => {
     return refused(piece, tag, 'DROP INDEX CONCURRENTLY does not support CASCADE')
   const items = tree(tree(only)['List'])['items']
   const [name = '', schema, database] = (isTree(only) ? names(items) : []).toReversed()
-  const plain = blanked(piece)
+  const plain = blanked(piece, keywordComment)
   if (name === '' || database !== undefined || plain === undefined)
     return refused(piece, tag, 'DROP INDEX CONCURRENTLY with this form of index name is not supported')
   return concurrently(piece, tag, {

@@ -1,7 +1,7 @@
 /** The steps of CREATE UNIQUE INDEX CONCURRENTLY before and after the build of its provisional index (unique.ts). */
 
 -- Resolves the names of a request, as the invoker and with its search_path. Returns NULL if the index must be built without CONCURRENTLY,
--- which also reports a missing table. Otherwise returns JSON: schema, index, exists (whether that name is taken) and provisional. The same
+-- which also reports a missing table, or an event_trigger_notice(). Otherwise returns JSON: schema, index, exists (whether that name is taken) and provisional. The same
 -- command gets the same provisional name again, so it continues with the index that an interrupted attempt has left.
 CREATE OR REPLACE FUNCTION allwrite.plan_unique(request text) RETURNS text
 LANGUAGE plpgsql AS $$
@@ -16,6 +16,9 @@ BEGIN
    WHERE c.oid OPERATOR(pg_catalog.=) target AND c.relkind OPERATOR(pg_catalog.=) 'r' AND c.relpersistence OPERATOR(pg_catalog.=) 'p' AND NOT c.relforcerowsecurity
      AND pg_catalog.pg_has_role(c.relowner, 'USAGE') AND pg_catalog.has_table_privilege(c.oid, 'SELECT') AND pg_catalog.has_table_privilege(c.oid, 'UPDATE');
   IF NOT FOUND THEN RETURN NULL; END IF;
+  IF allwrite.event_trigger_notice('CREATE INDEX') IS NOT NULL THEN
+    RETURN allwrite.event_trigger_notice('CREATE INDEX');
+  END IF;
   index_name := coalesce(index_name, allwrite.choose_index_name(target, ARRAY(SELECT pg_catalog.jsonb_array_elements_text(pg_catalog.jsonb_extract_path(wanted, 'columns')))));
   RETURN pg_catalog.json_build_object('schema', schema_name, 'index', index_name,
     'exists', pg_catalog.to_regclass(pg_catalog.format('%I.%I', schema_name, index_name)) IS NOT NULL,

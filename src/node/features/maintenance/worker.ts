@@ -24,11 +24,8 @@ const setupSql = `SET default_transaction_read_only = on; SET search_path = pg_c
 const tableSql = `SELECT c.oid::regclass::text AS name FROM pg_class c
   WHERE c.oid = coalesce(to_regclass($1)::oid, $2::oid) AND c.relkind IN ('r', 'p', 'm', 'f') AND c.relpersistence <> 't'`
 
-/** VACUUM FULL would rebuild such an index without the settings of the client's session (ADR 50). */
-const userIndexSql = `SELECT FROM allwrite.reachable_code(ARRAY(
-  SELECT function FROM allwrite.indexed_functions() WHERE relation = ANY (allwrite.with_indexes($1::regclass))))
-  WHERE reads <> '{}'
-  UNION SELECT WHERE allwrite.observed_settings($1::regclass) <> '{}'`
+/** The origin has already had such an index rebuilt on all nodes, with the settings of the client's session (ADR 50). */
+const userIndexSql = 'SELECT FROM allwrite.context_indexes($1::regclass)'
 
 const blockingSql = `SELECT 1 AS blocks FROM pg_lock_status() l
   WHERE CASE WHEN l.locktype IN ('relation', 'transactionid') AND NOT l.granted THEN $1 = ANY (pg_blocking_pids(l.pid)) END LIMIT 1`

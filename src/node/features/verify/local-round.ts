@@ -22,7 +22,7 @@ import {
   type Tasks,
   type TaskState,
 } from './messages.ts'
-import { isRepairable, keepRows, replaceRows } from './repair.ts'
+import { isRepairable, keepRows, needsWriterContext, replaceRows } from './repair.ts'
 import { checkIndex } from './scan/amcheck.ts'
 import { fetchRows, summarize } from './scan/rows.ts'
 import { failureOf, openSnapshot } from './scan/snapshot.ts'
@@ -110,6 +110,8 @@ export const openLocalRound = async (options: LocalRoundOptions): Promise<LocalR
     const file = await keepRows(host.nodeDir, { time, database: host.name, ...target, position: at }, difference)
     const table = target.kind === 'table' ? await snapshot.read((query) => findTable(query, target.name)) : null
     if (table === null || !isRepairable(target.name, table, difference)) return { file, isRepairable: false }
+    if (await snapshot.read((query) => needsWriterContext(query, target.name, difference)))
+      return { file, isRepairable: false }
     const id = randomUUID()
     const label = labelOf(host.name, target)
     const repaired = order.atPause(id, signal, (position) =>

@@ -64,6 +64,10 @@ export const isRepairable = (name: string, table: Table, { columns, isComplete }
   !name.startsWith('pg_catalog.') &&
   JSON.stringify(table.columns) === JSON.stringify(columns)
 
+/** The settings and the role with which the missing rows were written are unknown, so their index entries could be wrong. */
+export const needsWriterContext = async (query: Query, name: string, { missing }: RowDifference): Promise<boolean> =>
+  missing.length > 0 && (await query('SELECT FROM allwrite.context_indexes($1::regclass)', [name])).length > 0
+
 const deleteSql = (name: string, { columns, extra }: RowDifference): string => {
   const rows = extra.flatMap(({ hash, ctids }) =>
     ctids.map((ctid) => ({ ctid: quoteLiteral(ctid), hash: BigInt(hash) })),

@@ -457,7 +457,8 @@ export const testFeatures = (options: Partial<TestOptions>): SessionFeatures => 
     sharedObjectHooks(core, options.sharedFacts ?? (() => Promise.resolve('[]'))),
     indexHooks(core, {
       result: options.buildResult ?? noNotices,
-      isSupported: () => true,
+      begun: () => Promise.resolve(undefined),
+      clusterVersion: () => Infinity,
       isBuilding: () => Promise.resolve(false),
     }),
     databaseHooks(core, { databaseResult: noNotices, clearPools: () => () => undefined, ...options }),

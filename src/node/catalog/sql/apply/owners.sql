@@ -57,6 +57,48 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.open_to_owner(regclass, oid) FROM PUBLIC;
 
+-- Returns whether the table's owner can become the role, or grant itself the right to. The owner's code then gains
+-- nothing from running as that role, even if a record names it falsely.
+CREATE OR REPLACE FUNCTION allwrite.may_apply_as(target oid, writer oid) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT pg_has_role(c.relowner, writer, 'SET, MEMBER WITH ADMIN OPTION') FROM pg_class c WHERE c.oid = target
+$$;
+
+-- Like open_to_owner(), but the runner belongs to the role that wrote the rows, if the table's indexes depend on it
+-- (capture/index-writes.sql). That role may have had only a column's privileges, and has passed row security already.
+CREATE OR REPLACE FUNCTION allwrite.open_to_writer(target regclass, spare oid, writer_name text) RETURNS jsonb
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  writer oid := (SELECT r.oid FROM pg_roles r WHERE r.rolname = writer_name);
+  called text := concat_ws('_', 'as_writer', target::oid, writer, allwrite.raw_pg_backend_pid());
+  undo text[] := ARRAY[format('DROP FUNCTION allwrite.%s(text)', called)];
+  relation pg_class; schema pg_namespace;
+BEGIN
+  IF (allwrite.may_apply_as(target, writer)
+    AND 'allwrite.writer' = ANY (allwrite.observed_settings(target))) IS NOT TRUE THEN
+    RETURN allwrite.open_to_owner(target, spare);
+  END IF;
+  EXECUTE format('LOCK TABLE ONLY %s IN ROW EXCLUSIVE MODE', target);
+  SELECT * INTO STRICT relation FROM pg_class WHERE oid = target;
+  IF relation.relrowsecurity OR allwrite.owner_lacks(target, writer) ~ 'SELECT|INSERT|UPDATE' THEN
+    UPDATE pg_class SET relrowsecurity = false,
+           relacl = coalesce(relacl, acldefault('r', relowner))
+             || makeaclitem(writer, relowner, 'SELECT, INSERT, UPDATE', false)
+     WHERE oid = target RETURNING old.* INTO STRICT relation;
+    undo := undo || format('UPDATE pg_catalog.pg_class SET relrowsecurity = %L, relacl = %L WHERE oid = %s',
+                           relation.relrowsecurity, relation.relacl, relation.oid);
+  END IF;
+  IF NOT has_schema_privilege(writer, relation.relnamespace, 'USAGE') THEN
+    UPDATE pg_namespace SET nspacl = coalesce(nspacl, acldefault('n', nspowner))
+      || makeaclitem(writer, nspowner, 'USAGE', false)
+     WHERE oid = relation.relnamespace RETURNING old.* INTO STRICT schema;
+    undo := undo || format('UPDATE pg_catalog.pg_namespace SET nspacl = %L WHERE oid = %s', schema.nspacl, schema.oid);
+  END IF;
+  RETURN jsonb_build_object('call', 'allwrite.' || called, 'undo', undo,
+                            'oid', allwrite.make_runner('allwrite.run_query(text)', called::name, writer, spare));
+END $$;
+REVOKE ALL ON FUNCTION allwrite.open_to_writer(regclass, oid, text) FROM PUBLIC;
+
 -- Runs one statement as the table's owner, on behalf of a journaled statement. Reads need this too, because the planner
 -- calls the IMMUTABLE functions in a table's indexes with the current role's privileges.
 CREATE OR REPLACE FUNCTION allwrite.as_owner(target regclass, statement text) RETURNS text

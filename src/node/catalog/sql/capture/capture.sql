@@ -234,6 +234,7 @@ BEGIN
   IF EXISTS (SELECT FROM allwrite.range g WHERE g.sequence = ANY (written) AND g.filenode <> (SELECT c.relfilenode FROM pg_class c WHERE c.oid = g.sequence)) THEN
     PERFORM allwrite.truncate_restarted();
   END IF;
+  IF closed IS NOT NULL THEN PERFORM allwrite.reject_local_cluster(closed); END IF;
   IF analyzed IS NOT NULL THEN PERFORM allwrite.report_statistics(analyzed, ddl); END IF;
   PERFORM allwrite.finish_sequences();
   IF EXISTS (SELECT FROM allwrite.ddl d WHERE d.xid = own_xid) THEN PERFORM allwrite.write_statements(); END IF;

@@ -4,6 +4,9 @@
  *
  * The transaction keeps their digests in allwrite.index_values. RESET ALL would erase those unnoticed, so the
  * transaction also locks the view below. A rollback to a savepoint undoes both.
+ *
+ * The trigger's list of settings can have two other names. With allwrite.writer, it observes the current role, as which
+ * other nodes then apply the rows. With allwrite.validity, it rejects writes that an invalid index would not check.
  */
 
 CREATE OR REPLACE VIEW allwrite.index_write_marker AS SELECT 1 AS unused;
@@ -96,13 +99,14 @@ BEGIN
   RETURN names;
 END $$;
 
--- Returns the named and the implicit settings of these expressions.
+-- Returns the named and the implicit settings of these expressions, and allwrite.writer if they depend on the role.
 CREATE OR REPLACE FUNCTION allwrite.tree_settings(trees text) RETURNS text[]
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE functions oid[] := ARRAY(SELECT f FROM allwrite.tree_functions(trees) f WHERE f >= 16384);
 BEGIN
   RETURN ARRAY(SELECT unnest(allwrite.named_settings(functions))
-               UNION SELECT allwrite.implicit_settings(functions, trees) ORDER BY 1);
+               UNION SELECT allwrite.implicit_settings(functions, trees)
+               UNION SELECT 'allwrite.writer' FROM allwrite.reachable_code(functions) c WHERE c.by_role ORDER BY 1);
 END $$;
 
 -- Returns the tree_settings() of an index, except search_path, which PostgreSQL fixes during a build.
@@ -113,13 +117,43 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
      WHERE i.indexrelid = index AND coalesce(i.indexprs, i.indpred) IS NOT NULL), '{}')
 $$;
 
+-- Returns whether an index may get other entries if it is built in another session or at another time.
+CREATE OR REPLACE FUNCTION allwrite.reads_context(index oid) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  RETURN coalesce((
+    SELECT allwrite.entry_settings(index) <> '{}' OR EXISTS (
+             SELECT FROM allwrite.reachable_code(ARRAY(SELECT allwrite.tree_functions(concat(i.indexprs, ' ',
+               i.indpred)))) c
+              WHERE c.relations <> '{}' OR c.reads <> '{}')
+      FROM pg_index i WHERE i.indexrelid = index AND coalesce(i.indexprs, i.indpred) IS NOT NULL), false);
+END $$;
+
+-- Returns the table's indexes for which reads_context() holds.
+CREATE OR REPLACE FUNCTION allwrite.context_indexes(relation oid) RETURNS SETOF oid
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT i.indexrelid FROM pg_index i WHERE i.indrelid = relation AND allwrite.reads_context(i.indexrelid)
+$$;
+
+-- Returns a unique or exclusion index of the table that lacks rows because its function has failed on
+-- this node, or NULL.
+CREATE OR REPLACE FUNCTION allwrite.incomplete_constraint(relation oid) RETURNS regclass
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+  RETURN (SELECT min(i.indexrelid) FROM pg_index i
+           WHERE i.indrelid = relation AND NOT i.indisvalid AND (i.indisunique OR i.indisexclusion)
+             AND allwrite.by_functions(i.indexrelid)
+             AND (SELECT c.relname !~ '_cc(new|old)\d*$' FROM pg_class c WHERE c.oid = i.indexrelid));
+END $$;
+
 -- Returns the tree_settings() of a table's indexed_trees().
 CREATE OR REPLACE FUNCTION allwrite.observed_settings(relation oid) RETURNS text[]
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE trees text := allwrite.indexed_trees(relation);
 BEGIN
   IF trees IS NULL THEN RETURN '{}'; END IF;
-  RETURN allwrite.tree_settings(trees);
+  RETURN allwrite.tree_settings(trees)
+    || CASE WHEN allwrite.incomplete_constraint(relation) IS NOT NULL THEN '{allwrite.validity}'::text[] END;
 END $$;
 
 -- Returns the argument of the table's trigger in the form of pg_trigger.tgargs, or NULL if it needs no trigger.
@@ -187,6 +221,24 @@ CREATE OR REPLACE FUNCTION allwrite.setting_digest(setting text, schemas name[])
 LANGUAGE sql STABLE
 RETURN md5(CASE WHEN setting = 'search_path' THEN schemas::text ELSE current_setting(setting, true) END);
 
+-- Raises 0A000 unless other nodes can apply the table's rows as the current role (apply/owners.sql).
+CREATE OR REPLACE FUNCTION allwrite.check_writer(relation regclass, earlier_writer text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF earlier_writer <> current_user THEN
+    RAISE EXCEPTION 'cannot write as two roles to tables whose index or partition key depends on the role'
+      USING ERRCODE = '0A000', DETAIL = 'Other nodes apply all such rows of a transaction as one role.',
+        HINT = 'Use one transaction for each role.';
+  ELSIF NOT allwrite.may_apply_as(relation, quote_ident(current_user)::regrole) THEN
+    RAISE EXCEPTION 'role "%" cannot write to %, because an index or partition key depends on the role', current_user,
+      relation
+      USING ERRCODE = '0A000', DETAIL = 'Other nodes apply rows only as a role that the table''s owner can become.',
+        HINT = (SELECT format('Run GRANT %I TO %s, or make the function SECURITY DEFINER.', current_user,
+          c.relowner::regrole)
+                  FROM pg_class c WHERE c.oid = relation);
+  END IF;
+END $$;
+
 -- Returns the digests of the values under which the transaction has written, by name.
 -- Raises 0A000 if one of `names` has changed since. NULL stands for all names.
 CREATE OR REPLACE FUNCTION allwrite.check_index_values(names text[], schemas name[]) RETURNS jsonb
@@ -198,7 +250,8 @@ BEGIN
      WHERE l.relation = 'allwrite.index_write_marker'::regclass AND l.pid = allwrite.raw_pg_backend_pid();
   ELSE
     SELECT format('change parameter "%s"', d.key) INTO change FROM jsonb_each_text(digests) d
-     WHERE (names IS NULL OR d.key = ANY (names)) AND d.value IS DISTINCT FROM allwrite.setting_digest(d.key, schemas);
+     WHERE (names IS NULL OR d.key = ANY (names)) AND d.key <> 'allwrite.writer'
+       AND d.value IS DISTINCT FROM allwrite.setting_digest(d.key, schemas);
   END IF;
   IF change IS NULL THEN RETURN coalesce(digests, '{}'); END IF;
   RAISE EXCEPTION 'cannot % after a write to a table whose index or partition key reads settings', change
@@ -209,23 +262,37 @@ END $$;
 -- Checks and remembers the current values of these settings.
 CREATE OR REPLACE FUNCTION allwrite.observe_index_values(names text[], relation oid, schemas name[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE setting text; digests jsonb := '{}';
+DECLARE setting text; digests jsonb := '{}'; earlier jsonb; incomplete regclass;
 BEGIN
   IF session_user = 'allwrite' THEN RETURN; END IF;
+  earlier := nullif(current_setting('allwrite.index_values', true), '');
   FOREACH setting IN ARRAY names LOOP
-    digests := digests || jsonb_build_object(setting, allwrite.setting_digest(setting, schemas));
+    IF setting = 'allwrite.validity' THEN
+      incomplete := allwrite.incomplete_constraint(relation);
+    ELSIF setting = 'allwrite.writer' THEN
+      PERFORM allwrite.check_writer(relation, earlier ->> setting);
+      digests := digests || jsonb_build_object(setting, current_user);
+    ELSE
+      digests := digests || jsonb_build_object(setting, allwrite.setting_digest(setting, schemas));
+    END IF;
   END LOOP;
-  IF nullif(current_setting('allwrite.index_values', true), '')::jsonb @> digests THEN RETURN; END IF;
-  PERFORM allwrite.require_settings(names, relation);
+  IF incomplete IS NOT NULL THEN
+    RAISE EXCEPTION 'cannot write to %, because index % is invalid on this node', relation::regclass, incomplete
+      USING ERRCODE = '55000', DETAIL = 'The index lacks rows, so it would accept their duplicates.',
+        HINT = format('Run REINDEX INDEX %s in a session with the settings of the application.', incomplete);
+  END IF;
+  IF digests = '{}' OR earlier @> digests THEN RETURN; END IF;
+  PERFORM allwrite.require_settings(ARRAY(SELECT n FROM unnest(names) n WHERE n !~ '^allwrite\.'), relation);
   PERFORM set_config('allwrite.index_values', (allwrite.check_index_values(names, schemas) || digests)::text, true);
   PERFORM allwrite.mark_index_write();
 END $$;
 
--- DDL that indexes rows fires no trigger, but counts as a write. PostgreSQL fixes its search_path.
+-- DDL that indexes rows fires no trigger, but counts as a write. PostgreSQL fixes its search_path and its role.
 CREATE OR REPLACE FUNCTION allwrite.observe_index_build(relation oid) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
   SELECT allwrite.observe_index_values(names, relation, NULL)
-    FROM array_remove(allwrite.observed_settings(relation), 'search_path') names
+    FROM (SELECT ARRAY(SELECT n FROM unnest(allwrite.observed_settings(relation)) n
+                        WHERE n !~ '^(search_path$|allwrite\.)')) s (names)
    WHERE names <> '{}' AND pg_relation_size(relation) > 0
 $$;
 
@@ -239,21 +306,58 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.observe_emptying(oid) FROM PUBLIC;
 
--- REINDEX is local, so other nodes keep the entries that they computed under the settings of the writes.
+-- Called after a REINDEX. If a client's own command is read-only, the agent has had the indexes rebuilt on all nodes in
+-- advance (features/concurrent-indexes/rebuild.ts).
 CREATE OR REPLACE FUNCTION allwrite.warn_of_local_rebuild(indexes oid[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE context text;
+BEGIN
+  GET DIAGNOSTICS context = PG_CONTEXT;
+  IF current_setting('transaction_read_only')::boolean AND split_part(context, E'\n', -1) ~ 'at_ddl_end' THEN
+    RETURN;
+  END IF;
+  PERFORM allwrite.journal_rebuilds(indexes);
+END $$;
+REVOKE ALL ON FUNCTION allwrite.warn_of_local_rebuild(oid[]) FROM PUBLIC;
+
+-- Makes the other nodes rebuild those of these indexes whose entries may have changed when this
+-- transaction rebuilt them.
+CREATE OR REPLACE FUNCTION allwrite.journal_rebuilds(indexes oid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE rebuilt record;
 BEGIN
   FOR rebuilt IN
-    SELECT i.indexrelid::regclass AS name, names FROM pg_index i, allwrite.entry_settings(i.indexrelid) names
-     WHERE i.indexrelid = ANY (indexes) AND names <> '{}'
+    SELECT i.indexrelid::regclass::text AS name, i.indrelid FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid
+     WHERE i.indexrelid = ANY (indexes) AND c.relkind = 'i' AND c.relpersistence = 'p'
+       AND c.relname !~ '^allwrite_dropped_|_cc(new|old)\d*$' AND allwrite.reads_context(i.indexrelid)
   LOOP
-    RAISE WARNING 'index % was rebuilt on this node only', rebuilt.name
-      USING DETAIL = format('Its entries may depend on %s.', array_to_string(rebuilt.names, ', ')),
-        HINT = 'If such a parameter has changed since the rows were written, drop the index and create it again.';
+    PERFORM allwrite.observe_index_build(rebuilt.indrelid);
+    PERFORM allwrite.journal('REINDEX INDEX ' || rebuilt.name, 'allwrite',
+      allwrite.session_settings() || coalesce(allwrite.index_settings(), '{}'),
+      allwrite.locked_tables(), 'value', ARRAY[rebuilt.name]);
   END LOOP;
 END $$;
-REVOKE ALL ON FUNCTION allwrite.warn_of_local_rebuild(oid[]) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.journal_rebuilds(oid[]) FROM PUBLIC;
+
+-- Rejects a CLUSTER that has rebuilt such an index inside a function. Neither the agent nor an event trigger sees it.
+-- closed: the relations that the transaction has locked exclusively. They include the transient heap, which is gone.
+CREATE OR REPLACE FUNCTION allwrite.reject_local_cluster(closed oid[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+DECLARE target regclass;
+BEGIN
+  SELECT c.oid INTO target
+    FROM pg_index i JOIN pg_class c ON c.oid = i.indrelid JOIN pg_namespace n ON n.oid = c.relnamespace
+   WHERE i.indexrelid = ANY (closed) AND i.indisclustered AND c.relkind = 'r' AND c.relpersistence = 'p'
+     AND EXISTS (SELECT FROM unnest(closed) r WHERE NOT EXISTS (SELECT FROM pg_class k WHERE k.oid = r))
+     AND NOT EXISTS (SELECT FROM allwrite.ddl d WHERE d.xid = allwrite.raw_pg_current_xact_id_if_assigned()
+                        AND n.nspname || '.' || c.relname = ANY (d.tables))
+     AND EXISTS (SELECT FROM allwrite.context_indexes(c.oid));
+  IF NOT FOUND THEN RETURN; END IF;
+  RAISE EXCEPTION 'CLUSTER of % is supported at top level only in a cluster', target USING ERRCODE = '0A000',
+    DETAIL = 'An index may depend on settings, the role or a table, so all nodes must rebuild it.',
+    HINT = 'Run the command as a separate statement, outside any function.';
+END $$;
+REVOKE ALL ON FUNCTION allwrite.reject_local_cluster(oid[]) FROM PUBLIC;
 
 -- A row trigger, because a statement or a user's trigger can change a setting between rows.
 CREATE OR REPLACE FUNCTION allwrite.before_indexed_row() RETURNS trigger
@@ -288,14 +392,8 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.settle_index_triggers(oid[]) FROM PUBLIC;
 
--- Returns whether the transaction has changed a function or operator that an index or partition key may call.
 CREATE OR REPLACE FUNCTION allwrite.has_changed_indexed_code() RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-  functions oid[] := ARRAY(
-    SELECT c.function FROM allwrite.reachable_code(ARRAY(SELECT f.function FROM allwrite.indexed_functions() f)) c);
 BEGIN
-  IF functions = '{}' THEN RETURN false; END IF;
-  RETURN EXISTS (SELECT FROM pg_proc p WHERE p.oid = ANY (functions) AND allwrite.own_write(p.xmin))
-      OR EXISTS (SELECT FROM pg_operator o WHERE o.oprcode::oid = ANY (functions) AND allwrite.own_write(o.xmin));
+  RETURN allwrite.changed_indexed_code() <> '{}';
 END $$;
