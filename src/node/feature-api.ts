@@ -105,6 +105,7 @@ export { queryOf, type LocalServer } from './server/server.ts'
 export type { SchemaCache } from './schema/schema-cache.ts'
 
 export type { RoundTripResult } from './session/backend/channel.ts'
+export { asciiJson, escapeJson, rejectIfConverted } from './session/backend/client-encoding.ts'
 export type { Settings } from './session/backend/settings-cache.ts'
 export { forwardingParameter, poolParameter } from './session/backend/startup-settings.ts'
 export type { BatchedStatement } from './session/batching/member.ts'

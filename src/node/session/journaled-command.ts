@@ -11,6 +11,7 @@ import { deferred, type Deferred } from '../../core/deferred.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { noticeResponse } from '../../wire/pgwire/errors.ts'
 import { commandComplete } from '../../wire/pgwire/messages.ts'
+import { escapeIdentifiers, rejectIfConverted } from './backend/client-encoding.ts'
 import { wantsNotices } from './protocol/response-rewriting.ts'
 import type { SessionHandle } from './handle.ts'
 import { whenCancelled } from './protocol/cancellable-wait.ts'
@@ -129,6 +130,8 @@ async function journal(
     ])
     if (error) return errorOf(error)
     if (value === '' && request.kind !== 'database') {
+      const converted = rejectIfConverted(session, request.plain)
+      if (converted) return converted
       const failed = await session.runHidden(request.plain)
       if (failed.error) return errorOf(failed.error)
     } else if (typeof value === 'string') {
@@ -154,7 +157,7 @@ async function journal(
 async function dropLeft(session: SessionHandle, index: string): Promise<void> {
   await session.openImplicit()
   session.work.mayHaveUndecodedWrites = session.work.isIntermediate = true
-  const { error } = await session.runHidden(`DROP INDEX IF EXISTS ${index}`)
+  const { error } = await session.runHidden(`DROP INDEX IF EXISTS ${escapeIdentifiers(index)}`)
   if (error) await session.rollbackImplicit()
   else await session.end()
 }

@@ -8,6 +8,7 @@ import { AllwriteError } from '../../../core/errors.ts'
 import {
   awaitUnlessCancelled,
   commitErrorOrRetry,
+  rejectIfConverted,
   executeJournaled,
   StatementReservation,
   TransactionAborted,
@@ -81,7 +82,7 @@ export async function runPlainly(
   { plain }: ConcurrentRequest,
   notice: string,
 ): Promise<Outcome> {
-  const failure = await commitDdl(session, () => session.runHidden(plain))
+  const failure = rejectIfConverted(session, plain) ?? (await commitDdl(session, () => session.runHidden(plain)))
   return failure instanceof AllwriteError ? failure : { notices: [{ message: notice, sqlState: '00000' }] }
 }
 

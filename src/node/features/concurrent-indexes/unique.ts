@@ -12,7 +12,7 @@
 import { clusterVersions } from '../../../core/cluster-version.ts'
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import { quoteIdentifier } from '../../../core/quote.ts'
-import { errorOf, type ConcurrentRequest, type SessionHandle } from '../../feature-api.ts'
+import { errorOf, rejectIfConverted, type ConcurrentRequest, type SessionHandle } from '../../feature-api.ts'
 import { quoteQualifiedName, type IndexName } from './repair.ts'
 import {
   awaitBuilds,
@@ -44,6 +44,8 @@ export async function createUniqueIndex(
   const planned = await session.call('plan_unique', [JSON.stringify(request)])
   if (planned.error) return errorOf(planned.error)
   await session.rollbackImplicit()
+  const converted = rejectIfConverted(session, planned.value)
+  if (converted) return converted
   if (planned.value?.startsWith(ignoredPrefix) === true) return runPlainly(session, request, planned.value)
   if (typeof planned.value !== 'string' || services.clusterVersion() < clusterVersions['0.4.0'])
     return runPlainly(session, request, ignoredNotice)

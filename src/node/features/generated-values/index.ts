@@ -11,9 +11,16 @@
  * @module
  */
 import { mayBindClockInput } from '../../../wire/pgwire/clock-input.ts'
-import { sqlFile, withoutContext, type Feature, type SessionHandle, type SessionHooks } from '../../feature-api.ts'
+import {
+  asciiJson,
+  sqlFile,
+  withoutContext,
+  type Feature,
+  type SessionHandle,
+  type SessionHooks,
+} from '../../feature-api.ts'
 import { tablesWithDefaults } from './clock.ts'
-import { asciiJson, isGuardCall, mayBePoolCall, withSqlDescribed } from './pool-calls.ts'
+import { isGuardCall, mayBePoolCall, withSqlDescribed } from './pool-calls.ts'
 
 function clockGuardHooks(session: SessionHandle): SessionHooks {
   /** Identifies the transaction that has a restored timestamp. */

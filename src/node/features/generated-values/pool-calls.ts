@@ -5,7 +5,7 @@
  */
 import { isUtf8 } from 'node:buffer'
 import { quoteLiteral } from '../../../core/quote.ts'
-import type { CatalogFacts } from '../../feature-api.ts'
+import { asciiJson, type CatalogFacts } from '../../feature-api.ts'
 import { tablesWithDefaults } from './clock.ts'
 import { describeInsert } from './insert.ts'
 
@@ -16,10 +16,6 @@ const poolCall = /^(SELECT \* FROM allwrite\.(?:insert_columns\(\d+, |guard_cloc
 export const mayBePoolCall = (sql: string): boolean => sql.startsWith(callPrefix)
 
 export const isGuardCall = (sql: string): boolean => sql.startsWith(guardPrefix)
-
-/** Escapes all other characters, so that the client's encoding does not matter. */
-export const asciiJson = (value: unknown): string =>
-  JSON.stringify(value).replaceAll(/[^ -~]/g, (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`)
 
 /** Returns the call with a description in place of the SQL, or undefined for any other statement. JSON's null proves nothing. */
 export function withSqlDescribed(call: string, facts: CatalogFacts): string | undefined {

@@ -7,6 +7,7 @@
 import { AllwriteError } from '../../../core/errors.ts'
 import {
   errorOf,
+  escapeJson,
   isJournaled,
   planOf,
   sharedCatalogNames,
@@ -66,7 +67,7 @@ const journalChanges = async (
   undecoded: boolean,
 ): Promise<AllwriteError | undefined> => {
   const { journalSecret, classify } = session.options
-  const { value, error } = await session.call('journal_shared', [journalSecret, await sharedFacts()])
+  const { value, error } = await session.call('journal_shared', [journalSecret, escapeJson(await sharedFacts())])
   if (error) return errorOf(error)
   const result = JSON.parse(String(value)) as readonly string[] | keyof typeof obstacles
   if (typeof result === 'string') {

@@ -13,6 +13,7 @@ import {
   awaitUnlessCancelled,
   commitErrorOrRetry,
   errorOf,
+  rejectIfConverted,
   wantsNotices,
   whenCancelled,
   type SessionHandle,
@@ -36,6 +37,9 @@ async function change(session: SessionHandle, request: Request, commits: boolean
     session.request.hasDdl = true
     const { error, value } = await session.call('change_subscription', [journalSecret, JSON.stringify(request)])
     if (error) return errorOf(error)
+    // The agent uses the names and the connection string itself.
+    const converted = rejectIfConverted(session, JSON.stringify(request), value)
+    if (converted) return converted
     const facts = typeof value === 'string' ? (JSON.parse(value) as SubscriptionFacts) : undefined
     if (!commits || facts === undefined) {
       await session.rollbackImplicit()

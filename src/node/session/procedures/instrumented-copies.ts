@@ -11,6 +11,7 @@
 import { AllwriteError } from '../../../core/errors.ts'
 import { isCancel } from '../../../wire/pgwire/errors.ts'
 import { errorOf } from '../transaction/non-transactional-steps.ts'
+import { asciiJson, rejectIfConverted } from '../backend/client-encoding.ts'
 import type { Core } from '../core.ts'
 import type { WriteStatement } from '../../statement/contract.ts'
 import { parse } from '../../parser/parser.ts'
@@ -51,6 +52,24 @@ interface Called {
 /** The maximum number of procedure names to follow in the call graph. */
 const namesMax = 1_000
 
+const parseHex = (hex: string): unknown => JSON.parse(Buffer.from(hex, 'hex').toString())
+
+/** Maps the names in a client's SQL to Unicode. In any encoding but UTF8, that SQL has one character per byte. */
+async function decodeNames(
+  core: Core,
+  { clientEncoding }: WriteStatement,
+  names: readonly string[],
+): Promise<ReadonlyMap<string, string> | AllwriteError> {
+  const converted = clientEncoding === undefined ? undefined : await core.call('utf8_hex', [JSON.stringify(names)])
+  if (converted?.error) return errorOf(converted.error)
+  const decoded = typeof converted?.value === 'string' ? (parseHex(converted.value) as readonly string[]) : names
+  return new Map(names.map((name, i) => [name, decoded[i] ?? name]))
+}
+
+/** Returns the prefix that messages show for a procedure, with one character per byte. */
+const shownSchema = ({ encoding }: Core, { visible, schema }: Called): string =>
+  visible || (encoding !== 'utf8' && /\P{ASCII}/u.test(schema)) ? '' : Buffer.from(`${schema}.`).toString('latin1')
+
 /** Returns all procedures reachable from these names, keyed by the names that they are called by. */
 async function follow(
   core: Core,
@@ -59,10 +78,10 @@ async function follow(
   const found = new Map<string, Called[]>()
   for (let names = first; names.length > 0 && found.size < namesMax;) {
     for (const name of names) found.set(name, [])
-    const { value, error } = await core.call('procedures_called', [JSON.stringify(names)])
+    const { value, error } = await core.call('describe_procedures', [asciiJson(names)])
     // Ignore other errors: the server reports an invalid name when the statement runs.
     if (error && isCancel(error)) return errorOf(error)
-    const rows = typeof value === 'string' ? (JSON.parse(value) as readonly Called[]) : []
+    const rows = typeof value === 'string' ? (parseHex(value) as readonly Called[]) : []
     for (const row of rows) found.get(row.called)?.push(row)
     names = [...new Set(rows.flatMap((row) => controlOf(row).calls))].filter((name) => !found.has(name))
   }
@@ -119,35 +138,40 @@ export async function instrumentStatement(
   const code = tag === 'DO' ? codeIn(text) : undefined
   const own = code === undefined ? undefined : readTransactionControl(code)
   const name = code === undefined ? nameCalled(text) : undefined
-  const found = await follow(core, own?.calls ?? (name === undefined ? [] : [name]))
+  const decoded = await decodeNames(core, statement, own?.calls ?? (name === undefined ? [] : [name]))
+  if (decoded instanceof AllwriteError) return decoded
+  const found = await follow(core, [...decoded.values()])
   if (found instanceof AllwriteError) return found
   const bodies = new Map([...found].map(([called, rows]) => [called, rows.map(controlOf)]))
   const ending = isPrepared ? new Set(found.keys()) : findTransactionEndingProcedures(bodies, (called) => called)
-  if (own ? !own.ends && ending.size === 0 : name === undefined || !ending.has(name)) return undefined
+  if (own ? !own.ends && ending.size === 0 : name === undefined || !ending.has(decoded.get(name) ?? name))
+    return undefined
   // All sessions share the copies, but a transaction may see its own uncommitted procedures, or an old snapshot.
   const hasSnapshot = core.state === 'implicit' || core.state === 'explicit'
   if (hasSnapshot && !(await services.areCurrent([...found.values()].flat())))
     return isPrepared ? changedProcedureError() : undefined
   const variant = variantOf(found, statement)
   const schemaOf = ({ namespace }: Called): string => `${copySchemaPrefix}${namespace}${variant}`
-  const renamed = (called: string): CalledCopy | undefined => {
-    const row = ending.has(called) ? found.get(called)?.[0] : undefined
+  const copyOf = (called: string, key = called): CalledCopy | undefined => {
+    const row = ending.has(key) ? found.get(key)?.[0] : undefined
     return row && { schema: schemaOf(row), name: `${schemaOf(row)}.${lastPart.exec(called)?.[0] ?? ''}` }
   }
+  /** Like `copyOf`, for a name in the client's SQL. */
+  const renamed = (called: string): CalledCopy | undefined => copyOf(called, decoded.get(called))
   if ([...ending].some((called) => found.get(called)?.[0]?.isAmbiguous)) return ambiguousNameError()
   const outdated = name === undefined ? undefined : await checkPreparedCall(core, statement, name, renamed(name))
   if (outdated) return outdated
   for (const called of ending) {
     // Also copy overloads that end no transactions, because the server chooses by the arguments.
     for (const row of found.get(called) ?? []) {
-      shownSchemas.set(schemaOf(row), row.visible ? '' : `${row.schema}.`)
-      const source = row.source && instrumentBody(row.source, renamed)
+      shownSchemas.set(schemaOf(row), shownSchema(core, row))
+      const source = row.source && instrumentBody(row.source, copyOf)
       if (!(await services.renewCopy({ ...row, schema: schemaOf(row), source }))) return lockedCopyError(called)
     }
   }
   const refreshed = hasSnapshot ? await core.call('refresh_catalog_cache', []) : undefined
   if (refreshed?.error) return errorOf(refreshed.error)
-  if (code !== undefined) return doBlock(instrumentBody(code, renamed))
+  if (code !== undefined) return rejectEscapes(core, text, code) ?? doBlock(instrumentBody(code, renamed))
   return name === undefined ? undefined : renameCall(text, renamed(name)?.name ?? name)
 }
 
@@ -166,6 +190,12 @@ async function checkPreparedCall(
   const { error } = await core.call('reject_missing_procedure', [name])
   return error && errorOf(error)
 }
+
+const nonAscii = (text: string): string => text.replaceAll(/\p{ASCII}/gu, '')
+
+/** The parser has replaced the escapes in a DO block's literal with characters that are not in the client's encoding. */
+const rejectEscapes = (core: Core, text: string, code: string): AllwriteError | undefined =>
+  nonAscii(text).includes(nonAscii(code)) ? undefined : rejectIfConverted(core, code)
 
 const ambiguousNameError = (): AllwriteError =>
   new AllwriteError(

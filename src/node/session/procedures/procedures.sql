@@ -210,6 +210,12 @@ END $$;
 CREATE OR REPLACE FUNCTION allwrite.procedures_called(names text) RETURNS text
 LANGUAGE sql STABLE AS $$ SELECT allwrite.procedures_in($1, pg_catalog.current_schemas(false)) $$;
 
+-- The results of these two are hexadecimal UTF-8, because the server converts text to the client's encoding.
+CREATE OR REPLACE FUNCTION allwrite.utf8_hex(text) RETURNS text
+LANGUAGE sql STABLE AS $$ SELECT pg_catalog.encode(pg_catalog.convert_to($1, 'UTF8'), 'hex') $$;
+CREATE OR REPLACE FUNCTION allwrite.describe_procedures(names text) RETURNS text
+LANGUAGE sql STABLE AS $$ SELECT allwrite.utf8_hex(allwrite.procedures_called($1)) $$;
+
 -- Raises PostgreSQL's error for a name that leads to no procedure.
 CREATE OR REPLACE FUNCTION allwrite.reject_missing_procedure(called text) RETURNS void
 LANGUAGE plpgsql AS $$
