@@ -194,7 +194,7 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
   aws: { 'bulk-loads': 'exclude_load export_load load_threshold' },
   iam: { backtrack: 'backtrack backtrack_position' },
   'pid-registry': { 'advisory-locks': 'lock_beat' },
-  sequences: { 'replica-role': 'as_replica' },
+  sequences: { activity: 'ask_nodes has_agent', 'replica-role': 'as_replica' },
   'shared-objects': { 'large-objects': 'claimed_large_object' },
   subscriptions: { sequences: 'truncate_restarted' },
 }

@@ -6,6 +6,7 @@ import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import type pg from 'pg'
 import { serverLost } from '#testing/agent-errors.ts'
+import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
@@ -37,6 +38,24 @@ const on = (number: number): pg.Client => {
   const client = clients[number - 1]
   assert(client)
   return client
+}
+
+/** Kills the server of n2, and waits until it serves again. */
+const crashSecondNode = async (meanwhile?: () => Promise<unknown>): Promise<void> => {
+  const victim = (await cluster.status()).find(({ id }) => id === 'n2')
+  assert(victim?.postgresPid)
+  cluster.expectErrors(serverLost)
+  signal(victim.postgresPid, 'SIGKILL')
+  await meanwhile?.()
+  await until(
+    'n2 serves again',
+    async () => {
+      const now = (await cluster.status()).find(({ id }) => id === 'n2')
+      return now?.state === 'serving' && now.postgresPid !== victim.postgresPid && (true as const)
+    },
+    { msMax: 120_000, everyMs: 100 },
+  )
+  await reconnect()
 }
 
 /** Runs `work` on all nodes concurrently. */
@@ -217,20 +236,9 @@ test(
       for (let turn = 0; turn < 20; turn++) await client.query('insert into survivor(node) values ($1)', [number])
       for (let turn = 0; turn < 20; turn++) await draw(client)
     })
-    const victim = (await cluster.status()).find(({ id }) => id === 'n2')
-    assert(victim?.postgresPid)
-    cluster.expectErrors(serverLost)
-    signal(victim.postgresPid, 'SIGKILL')
-    await Promise.all([1, 3, 4].map((number) => on(number).query('insert into survivor(node) values ($1)', [number])))
-    await until(
-      'n2 serves again',
-      async () => {
-        const now = (await cluster.status()).find(({ id }) => id === 'n2')
-        return now?.state === 'serving' && now.postgresPid !== victim.postgresPid && (true as const)
-      },
-      { msMax: 120_000, everyMs: 100 },
+    await crashSecondNode(() =>
+      Promise.all([1, 3, 4].map((number) => on(number).query('insert into survivor(node) values ($1)', [number]))),
     )
-    await reconnect()
     const { rows } = await on(2).query<{ failed: number }>('select fill_survivor(2, 200) as failed')
     assert.equal(rows[0]?.failed, 0, 'its ranges were filled before it served')
     await everywhere(async (client) => {
@@ -352,24 +360,43 @@ test('setval in a REPEATABLE READ transaction ignores the snapshot, whichever no
   }
 })
 
+test(
+  'a sequence keeps its value after a move of the write node, and passes it after a crash',
+  { skip: needsCluster },
+  async () => {
+    const client = await connectTo(cluster.url)
+    const value = async (sql: string): Promise<number> =>
+      Number((await client.query<unknown[]>({ text: `select (${sql})`, rowMode: 'array' })).rows[0]?.[0])
+    const lastValue = (): Promise<number> => value(`select last_value from pg_sequences where sequencename = 'moved'`)
+    await cluster.command(['write-node', 'n3', '--database', 'postgres'])
+    await client.query(`create sequence moved; select nextval('moved') from generate_series(1, 500)`)
+    await cluster.command(['write-node', 'n2', '--database', 'postgres'])
+    assert.equal(await lastValue(), 500)
+    await client.query(`begin; select setval('moved', 3000000); rollback`)
+    await crashSecondNode()
+    const shown = await lastValue()
+    assert(shown >= 3_000_000, `showed ${shown}`)
+    assert((await value(`nextval('moved')`)) > shown)
+    await client.end()
+  },
+)
+
 test('a role that may not update a sequence cannot make the agent set it', async () => {
   const client = await cluster.connect(1)
   await client.query('create sequence guarded; create role visitor; set role visitor')
   const ask = async (columns: string, values: string): Promise<string | undefined> => {
     await client.query('begin isolation level repeatable read')
     const insert = `insert into allwrite.standing (${columns}) values (${values})`
-    const code = await client
-      .query(`do $$ begin ${insert}; if not found then raise 'not done' using errcode = 'P0002'; end if; end $$`)
-      .then(
-        () => 'done',
-        (error: pg.DatabaseError) => error.code,
-      )
+    const code = await client.query(`do $$ begin ${insert}; end $$`).then(
+      () => 'done',
+      (error: pg.DatabaseError) => error.code,
+    )
     await client.query('rollback')
     return code
   }
   const { rows } = await client.query<{ oid: string }>(`select oid::text from pg_class where relname = 'guarded'`)
   const asked = `${rows[0]?.oid}, 500, true`
-  assert.equal(await ask('sequence, value, called', asked), 'P0002')
+  assert.equal(await ask('sequence, value, called', asked), '42501')
   assert.equal(await ask('sequence, value, called, role', `${asked}, 'postgres'`), '42501')
   await client.query('reset role')
   assert.equal(await ask('sequence, value, called', asked), 'done')

@@ -195,14 +195,14 @@ test('SET FROM CURRENT stores the replica role on all nodes', async () => {
   await other.end()
 })
 
-test('setval() fires no event trigger under the replica role, and otherwise keeps the search path', async () => {
+test('setval() fires no event trigger, under any replication role', async () => {
   await client.query(`create function fire_unqualified() returns event_trigger language plpgsql as
       $$ begin insert into fired values (tg_tag); end $$;
     create event trigger unqualified on ddl_command_end execute function fire_unqualified()`)
   try {
     await client.query(`set local session_replication_role = replica; select setval('child_id_seq', 2000)`)
-    assert.equal(await found(), '0')
     await client.query(`select setval('child_id_seq', 3000)`)
+    assert.equal(await found(), '0')
   } finally {
     await client.query('drop event trigger unqualified')
   }

@@ -52,6 +52,8 @@ export interface ClusterActivity {
     regions?: 'all regions',
   ): Promise<Gathered<{ readonly snapshots: Snapshots }>>
   signal(request: SignalRequest): Promise<Gathered<SignalResult>>
+  /** Passes a backend's request to the feature that handles local peer requests of this type. */
+  forward(type: string, body: unknown): Promise<unknown>
 }
 
 interface SnapshotRequest {
@@ -150,6 +152,7 @@ export const createClusterActivity = (services: NodeServices, query: Query): Clu
 
   return {
     readers,
+    forward: (type, body) => peers.call(type, body),
     addDatabase(database) {
       databases.add(database)
       return () => void databases.delete(database)

@@ -26,6 +26,9 @@ export const executeRequest = async (
     result,
     missing: missing.map((node) => nodeName(nodeId(node))).join(', '),
   })
+  const [type = '', ...words] = String(about).split(' ')
+  if (type === 'sequence-positions')
+    return respond(await activity.forward(type, { databaseOid: database.oid, role: reader.name, words }))
   switch (about) {
     case 'local sessions':
       return respond(restrictTo(reader, mergeProcesses(await activity.readLocal())))

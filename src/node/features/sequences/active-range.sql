@@ -66,7 +66,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = 
   WITH RECURSIVE reached (name) AS (
     SELECT unnest(names)
     UNION SELECT more.name FROM reached r, parse_ident(ltrim(r.name, '*'), false) AS part, LATERAL (
-      SELECT coalesce(found[1], found[3], found[4], '*' || found[2]) AS name
+      SELECT coalesce(found[1], found[3], found[4], '*' || found[2], '@everySequence@') AS name
         FROM (SELECT p.prosrc, p.pronamespace FROM pg_proc p WHERE p.proname = part[cardinality(part)] AND p.oid >= 16384
               UNION ALL SELECT p.prosrc, p.pronamespace FROM pg_trigger t JOIN pg_proc p ON p.oid = t.tgfoid
                WHERE t.tgrelid = ANY (allwrite.relations_named(part, path)) AND NOT t.tgisinternal) code, regexp_matches(code.prosrc COLLATE "default", $pattern$@drawing@$pattern$, 'gi') AS found
@@ -81,12 +81,13 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = 
      WHERE left(r.name, 1) <> '*' AND c.relkind IN ('r', 'p', 'S')),
   drawn AS (
     SELECT oid FROM named WHERE relkind = 'S'
+    UNION SELECT g.sequence FROM allwrite.range g WHERE EXISTS (SELECT FROM reached r WHERE r.name = '@everySequence@')
     UNION SELECT d.objid FROM pg_depend d
      WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = ANY (ARRAY(SELECT oid FROM named)) AND d.classid = 'pg_class'::regclass AND d.deptype IN ('a', 'i')
     UNION SELECT d.refobjid FROM pg_depend d
      WHERE d.classid = 'pg_attrdef'::regclass AND d.refclassid = 'pg_class'::regclass
        AND d.objid = ANY (ARRAY(SELECT a.oid FROM pg_attrdef a WHERE a.adrelid = ANY (ARRAY(SELECT oid FROM named)))))
-  SELECT g.name, state.*, state.scarce AND coalesce((pg_sequence_last_value(g.sequence)::numeric + q.increment - g.high) * sign(q.increment) > 0, false)
+  SELECT g.name, state.*, state.scarce AND coalesce((allwrite.raw_pg_sequence_last_value(g.sequence)::numeric + q.increment - g.high) * sign(q.increment) > 0, false)
          AND NOT (retryable AND (SELECT p.seqcache FROM pg_sequence_here p WHERE p.seqrelid = g.sequence) > 1)
     FROM allwrite.range g, LATERAL (SELECT * FROM allwrite.sequence d WHERE d.name = g.name OFFSET 0) q, LATERAL (
     SELECT (g.runs = 'elsewhere' OR allwrite.is_claimed(q.home, g.claim)) AND (SELECT nodes FROM allwrite.node) > 1 AS elsewhere,
@@ -179,6 +180,7 @@ BEGIN
      OR held.filenode IS DISTINCT FROM (SELECT c.relfilenode FROM pg_class c WHERE c.oid = held.sequence) THEN RETURN false; END IF;
   PERFORM allwrite.lock_sequence(held.sequence);
   EXECUTE format('SELECT last_value, is_called FROM %s', held.sequence::regclass) INTO position, called;
+  PERFORM allwrite.remember_issued(held, declared);
   PERFORM allwrite.move_range(held.sequence, given_stands, given_called, last, declared);
   UPDATE allwrite.range g SET runs = 'here', leads = given_leads, kept_low = own.low, kept_high = CASE WHEN own.low IS NOT NULL THEN held.high END
     FROM (SELECT CASE WHEN NOT called THEN position

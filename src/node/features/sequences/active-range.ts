@@ -60,11 +60,6 @@ export interface ActiveRanges {
    * @returns the time until which the names need no further call, unless a sequence changes or a range is lost
    */
   bring(names: readonly string[], searchPath: string, retryable: boolean): Promise<number | undefined>
-  /**
-   * Takes over the active range, with the maximum timeout, for a caller that fails without it.
-   * @param name the sequence's name in allwrite.range
-   */
-  take(name: string): Promise<void>
   /** Resolves when no request is in flight, so that every range handed to this node has been stored. */
   settled(): Promise<void>
   close(): void
@@ -121,7 +116,7 @@ const keepApart = `UPDATE allwrite.range SET runs = 'everywhere' WHERE sequence 
 const keepRange = `SELECT allwrite.keep_range(name, $2, $3::numeric + CASE WHEN $4 THEN increment ELSE 0 END, $5) FROM ${sequenceTable} WHERE name = $1`
 const followClaims = 'SELECT allwrite.follow_claims($1)'
 const shareIfUsed = `UPDATE allwrite.range SET runs = 'everywhere'
-  WHERE name = $1 AND runs = 'elsewhere' AND low <> high AND pg_sequence_last_value(sequence) IS NOT NULL RETURNING name`
+  WHERE name = $1 AND runs = 'elsewhere' AND low <> high AND allwrite.raw_pg_sequence_last_value(sequence) IS NOT NULL RETURNING name`
 const readUnprepared =
   'SELECT name, elsewhere::text, scarce::text, exhausted::text FROM allwrite.unprepared_sequences($1, $2, $3)'
 
@@ -129,8 +124,6 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
   const { query, sequences, claims } = options
   /** Sequences whose active range has been requested but has not arrived. */
   const pendingRanges = new Map<string, Promise<void>>()
-  /** The requested sequences without which a caller fails. */
-  const needed = new Set<string>()
   let waiting: Set<string> | undefined
   let rangeRequest: Promise<void> = Promise.resolve()
   let asked: Asked | undefined
@@ -197,8 +190,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       await query(followClaims, [names])
       const start = options.now()
       await mailbox.send(question)
-      const least = names.some((name) => needed.has(name)) ? answerMsMax : answerMsMin
-      const timeoutMs = Math.min(answerMsMax, Math.max(least, answerTimeoutFactor * (options.now() - start)))
+      const timeoutMs = Math.min(answerMsMax, Math.max(answerMsMin, answerTimeoutFactor * (options.now() - start)))
       const late = new AbortController()
       await Promise.race([complete, delay(timeoutMs, undefined, { signal: late.signal })]).finally(() => late.abort())
     } finally {
@@ -306,10 +298,6 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
   })
 
   return {
-    take(name) {
-      needed.add(name)
-      return comes(name).finally(() => needed.delete(name))
-    },
     settled: () => rangeRequest,
     async bring(names, path, retryable) {
       if (names.length === 0 || closed) return undefined

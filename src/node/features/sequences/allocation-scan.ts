@@ -1,7 +1,7 @@
 /**
  * Scans a SQL string for names through which it may allocate sequence values: tables that it inserts into, sequences
  * that it passes to nextval(), and functions that it calls. The prefix `*` marks a table that matters only for its
- * triggers. The server resolves the names to sequences (active-range.sql).
+ * triggers. It also finds code that selects from a sequence, because that reads this node's file. The server resolves the names to sequences (active-range.sql).
  *
  * The scan is approximate and also matches words in literals. Requesting an unneeded active range costs only a few
  * milliseconds. Allocations that the scan misses, such as an INSERT that a function builds dynamically, use the node's
@@ -10,6 +10,9 @@
  * @module
  */
 import type { ClassifiedStatement } from '../../feature-api.ts'
+
+/** Stands for the names of all sequences. */
+export const everySequence = '*every sequence'
 
 const dialects = {
   javascript: { letter: String.raw`[\p{L}_]`, inside: String.raw`[\p{L}\p{N}_$]` },
@@ -20,8 +23,10 @@ const dialects = {
  * Returns a pattern with four capture groups:
  * 1. the table of an INSERT or COPY, or the object of an ALTER that may change a sequence;
  * 2. the table of an UPDATE or DELETE;
- * 3. the sequence of a nextval() call;
+ * 3. the sequence of a nextval() call, or one whose position is selected;
  * 4. any other called function.
+ *
+ * It matches without a group if dynamic SQL selects the position of a sequence.
  *
  * The pattern scans each word once, however long it is.
  */
@@ -29,10 +34,12 @@ export const allocationPattern = (dialect: keyof typeof dialects): string => {
   const { letter, inside } = dialects[dialect]
   const identifier = `(?:"[^"]+"|${letter}${inside}*(?!${inside}))`
   const name = String.raw`(${identifier}(?:\s*\.\s*${identifier})?)`
+  const selects = String.raw`(?:last_value|is_called)[^;(']{0,48}\sfrom\s+`
   const places = [
     String.raw`(?:into|copy|alter\s+(?:table|sequence)(?:\s+if\s+exists)?(?:\s+only)?)\s+${name}`,
     String.raw`(?:update|delete\s+from)\s+(?:only\s+)?${name}`,
-    String.raw`nextval\s*\(\s*'${name}'`,
+    String.raw`(?:nextval\s*\(\s*'|${selects})${name}`,
+    `${selects}[%']`,
     String.raw`${name}(?=\s*\()`,
   ]
   return `(?<!${inside})(?:${places.join('|')})`
@@ -50,7 +57,7 @@ const read = (text: string): readonly string[] => {
   // UPDATE … SET id = DEFAULT.
   const fires = /\bdefault\b/i.test(text.slice(0, charactersMax)) ? '' : '*'
   for (const [, inserted, changed, sequence, called] of text.slice(0, charactersMax).matchAll(drawing)) {
-    names.add(inserted ?? sequence ?? called ?? `${fires}${changed}`)
+    names.add(inserted ?? sequence ?? called ?? (changed === undefined ? everySequence : `${fires}${changed}`))
   }
   return names.size === 0 ? none : [...names]
 }

@@ -22,7 +22,7 @@ DECLARE
   -- The bounds that nextval uses in this backend, regardless of the snapshot.
   seen record := pg_sequence_parameters(target);
   bound bigint := CASE WHEN seen.increment > 0 THEN seen.maximum_value ELSE seen.minimum_value END;
-  draws numeric := div(bound::numeric - pg_sequence_last_value(target), seen.increment::numeric * seen.cache_size);
+  draws numeric := div(bound::numeric - allwrite.raw_pg_sequence_last_value(target), seen.increment::numeric * seen.cache_size);
   size numeric; refused text;
 BEGIN
   IF draws IS NULL OR draws > reserve_max OR session_user = 'allwrite' THEN RETURN; END IF;

@@ -1,13 +1,13 @@
 /**
  * Assembles sequence handling for one database on this node: leases (leases.ts), range switches (range-switches.ts), the active
- * range (active-range.ts, claims.ts), other nodes' unused values (unused-values.ts) and upcalls from backends (headroom.ts, setval-upcall.ts).
+ * range (active-range.ts, claims.ts), other nodes' unused values (unused-values.ts) and upcalls from backends (headroom.ts, setval-upcall.ts, reading).
  *
  * @module
  */
 import { AllwriteError, assert } from '../../../core/errors.ts'
 import type { DatabaseId, Position } from '../../../core/ids.ts'
 import { SharedNumbers } from '../../../threads/shared-numbers.ts'
-import { allocationPattern } from './allocation-scan.ts'
+import { allocationPattern, everySequence } from './allocation-scan.ts'
 import { RangeSwitches } from './range-switches.ts'
 import { createSequenceLeaser, exhaustedSequence, pollIntervalMs } from './leases.ts'
 import { createActiveRanges, sequenceTable } from './active-range.ts'
@@ -16,6 +16,7 @@ import { mailboxTable, waitsForValuesSql } from './mailbox.ts'
 import { answerPeers, isUsedElsewhere, wakeOwner, type Answers } from './peer-requests.ts'
 import { createUnusedValues, type UnusedValues } from './unused-values.ts'
 import { headroomUpcall, createHeadroomHandler } from './headroom.ts'
+import { positionsUpcall, servePositions, type Positions } from './reading/positions.ts'
 import { setvalUpcall, createSetvalHandler } from './setval-upcall.ts'
 import {
   moveBuiltinSql,
@@ -26,11 +27,16 @@ import {
   type ServingHooks,
   type ServingHost,
 } from '../../feature-api.ts'
+import { sequenceReads } from './reading/statement.ts'
 import { sequenceHooks } from './session.ts'
 import { openSessionRanges, rangeNumbers, rangesService, type RangesService } from './session-ranges.ts'
 
 /** @param onClaims receives the claims, which know the sequences in use */
-const serve = async (options: ServingHost, onClaims: (claims: Claims) => void): Promise<ServingHooks> => {
+const serve = async (
+  options: ServingHost,
+  positions: Positions,
+  onClaims: (claims: Claims) => void,
+): Promise<ServingHooks> => {
   const { nodeApi, query, internal, now, signal, onLost } = options
   const warn = (error: unknown, message: string): void => {
     if (!signal.aborted) options.log.warn({ err: error, database: options.name }, message)
@@ -78,8 +84,10 @@ const serve = async (options: ServingHost, onClaims: (claims: Claims) => void): 
     onHandover: (name) => unused.countHandover(name),
     onError: (error) => warn(error, 'could not request the active range of a sequence'),
   })
+  const setting = new Set<string>()
   const unused: UnusedValues = createUnusedValues({
     ...mail,
+    setting,
     // The alternative to waiting for another region is to fail the statement.
     others: () => options.topology().others,
     settled: async () => void (await Promise.all([leaser.settled(), activeRanges.settled()])),
@@ -91,6 +99,7 @@ const serve = async (options: ServingHost, onClaims: (claims: Claims) => void): 
   })
   // Replace ranges that a crash has voided before the first client needs them.
   await poll()
+  await positions.serve()
   signal.throwIfAborted()
   const timer = setInterval(() => {
     if (nodeApi.serving) void poll()
@@ -115,7 +124,17 @@ const serve = async (options: ServingHost, onClaims: (claims: Claims) => void): 
   }
   return {
     upcalls: ({ pid }) => [
-      createSetvalHandler({ open, query, activeRanges, onLost }),
+      createSetvalHandler(pid, {
+        open,
+        query,
+        internal,
+        leaser,
+        jumps,
+        positions,
+        setting,
+        onLost,
+        onError: (error) => warn(error, 'could not set a sequence'),
+      }),
       createHeadroomHandler(pid, { open, leaser, jumps, onLost, onError }),
     ],
     service: rangesService.provide(ranges),
@@ -125,7 +144,7 @@ const serve = async (options: ServingHost, onClaims: (claims: Claims) => void): 
 const ownsSql = `SELECT FROM allwrite.range WHERE name = ANY ($1) AND runs = 'here' LIMIT 1`
 
 /** A node that has had no client still holds shares. It starts its services when another node needs those values. */
-const openDatabase = (host: DatabaseHost, answers: Map<DatabaseId, Answers>): DatabaseHooks => {
+const openDatabase = (host: DatabaseHost, answers: Map<DatabaseId, Answers>, positions: Positions): DatabaseHooks => {
   const { order, log } = host
   let started = false
   const hash = host.schema.tableHash(mailboxTable)
@@ -152,7 +171,7 @@ const openDatabase = (host: DatabaseHost, answers: Map<DatabaseId, Answers>): Da
   return {
     serve(serving) {
       started = true
-      return serve(serving, (own) => (claims = own))
+      return serve(serving, positions, (own) => (claims = own))
     },
   }
 }
@@ -162,21 +181,24 @@ export const sequences: Feature = {
   builtinSql: [
     moveBuiltinSql('setval', 'regclass, bigint'),
     moveBuiltinSql('setval', 'regclass, bigint, boolean'),
-    sqlFile('features/sequences/setval.sql'),
+    moveBuiltinSql('pg_sequence_last_value', 'regclass'),
+    sqlFile('features/sequences/reading/positions.sql', { aboutPositions: positionsUpcall }),
     sqlFile('features/sequences/spare-ranges.sql'),
     sqlFile('features/sequences/ranges.sql'),
     sqlFile('features/sequences/like.sql'),
-    sqlFile('features/sequences/active-range.sql', { drawing: allocationPattern('postgresql') }),
-    sqlFile('features/sequences/setval-upcall.sql', { aboutSetval: setvalUpcall }),
+    sqlFile('features/sequences/active-range.sql', { drawing: allocationPattern('postgresql'), everySequence }),
+    sqlFile('features/sequences/setval.sql', { aboutSetval: setvalUpcall }),
     sqlFile('features/sequences/headroom.sql', { aboutRoom: headroomUpcall }),
     sqlFile('features/sequences/views.sql'),
   ].join('\n'),
+  statements: sequenceReads,
   inThread(host) {
     const ranges = openSessionRanges(host)
     return { session: (session) => sequenceHooks(session, ranges) }
   },
   start(node) {
     const answers = answerPeers(node)
-    return { open: (host) => openDatabase(host, answers) }
+    const addPositions = servePositions(node)
+    return { open: (host) => openDatabase(host, answers, addPositions(host)) }
   },
 }

@@ -51,6 +51,8 @@ export interface SequenceLeaser {
    * with few values left stays in its range.
    */
   advance(name: string): Promise<boolean>
+  /** Runs `work`, which may replace the sequence's range, while the leaser leaves that range alone. */
+  exclusively<T>(name: string, work: () => Promise<T>): Promise<T>
   /** Resolves when the values that are being leased or switched to are in this node's ranges. */
   settled(): Promise<void>
   /**
@@ -100,7 +102,7 @@ const switchAt = 0.9
  * How long a session that needs a range switch waits for other statements that use the sequence, in ms. After that,
  * those statements may fail.
  */
-const switchTimeoutMs = 2_000
+export const switchTimeoutMs = 2_000
 /**
  * The used fraction at which the next range is leased. If a quarter is consumed in one polling interval, three more
  * intervals remain.
@@ -283,6 +285,13 @@ export const createSequenceLeaser = ({
     return own
   }
 
+  const exclusively = async <T>(name: string, work: () => Promise<T>): Promise<T> => {
+    while (running.has(name)) await Promise.allSettled([running.get(name)])
+    const result = work().finally(() => (memoryOf(name).grantedAtMs = performance.now()))
+    await once(name, async () => void (await Promise.allSettled([result])))
+    return result
+  }
+
   /** Switches to any spare range. Returns false if there is none. If the switch is not possible in time, gives up. */
   const useAnySpare = async (name: string, timeoutMs: number): Promise<boolean> => {
     for (const end = performance.now() + timeoutMs; ; await delay(busyPollMs)) {
@@ -370,9 +379,12 @@ export const createSequenceLeaser = ({
   const fillEmpty = async (ranges: readonly Range[], tried: Tried): Promise<void> => {
     const empty = ranges.filter(({ name, exhausted, available }) => exhausted && available && !running.has(name))
     for (const range of empty.filter(inUse)) await tried(once(range.name, () => refill(range.name, true)))
-    const names = empty.filter((range) => !inUse(range) && !running.has(range.name)).map(({ name }) => name)
-    for (let i = 0; i < names.length; i += batchMax) {
-      const batch = names.slice(i, i + batchMax)
+    const unused = empty.filter((range) => !inUse(range))
+    const isStillEmpty = ({ name, readAtMs }: Range): boolean =>
+      !running.has(name) && (memories.get(name)?.grantedAtMs ?? -Infinity) <= readAtMs
+    for (let i = 0; i < unused.length; i += batchMax) {
+      const batch = unused.slice(i, i + batchMax).flatMap((range) => (isStillEmpty(range) ? range.name : []))
+      if (batch.length === 0) continue
       const work = fill(batch)
       await tried(Promise.all(batch.map((name) => once(name, () => work))))
     }
@@ -408,12 +420,8 @@ export const createSequenceLeaser = ({
       for (const range of ranges) if (range.exhausted) await once(range.name, () => refill(range.name, true))
     },
     replenish: (name) => once(name, () => refill(name, false)),
-    async advance(name) {
-      let isDone = false
-      while (running.has(name)) await Promise.allSettled([running.get(name)])
-      await once(name, async () => void (isDone = await advance(name)))
-      return isDone
-    },
+    advance: (name) => exclusively(name, () => advance(name)),
+    exclusively,
     settled: async () => void (await Promise.allSettled(moving)),
     ensureHeadroom: async (sequence, bound) => {
       for (let attempt = 0; attempt < attemptsMax; attempt++) {

@@ -78,12 +78,14 @@ REVOKE ALL ON FUNCTION allwrite.enforce_range(oid, bigint, bigint, allwrite.sequ
 -- Empties this node's range. nextval then fails with 2200H, and the agent leases a new range.
 CREATE OR REPLACE FUNCTION allwrite.void_range(target oid, declared allwrite.sequence) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE position bigint;
+DECLARE position bigint; called boolean; is_lost boolean := NOT EXISTS (SELECT FROM allwrite.range g WHERE g.sequence = target);
 BEGIN
-  EXECUTE format('SELECT last_value FROM %s', target::regclass) INTO position;
+  EXECUTE format('SELECT last_value, is_called FROM %s', target::regclass) INTO position, called;
   -- Set the bounds first, in this transaction, because raw_setval checks against them.
   PERFORM allwrite.enforce_range(target, position, position, declared);
   UPDATE allwrite.range SET runs = 'elsewhere', leads = false, kept_low = NULL, kept_high = NULL WHERE sequence = target;
+  -- After a crash, the file shows how far this node had come (reading/positions.sql).
+  UPDATE allwrite.range SET lost_epoch = declared.epoch, issued_epoch = declared.epoch, issued = CASE WHEN called THEN position END WHERE sequence = target AND is_lost;
   PERFORM allwrite.raw_setval(target, position, true);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.void_range(oid, allwrite.sequence) FROM PUBLIC;
@@ -175,6 +177,17 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.shares_from(allwrite.sequence, numeric) FROM PUBLIC;
 
+-- Returns the size of an active range that begins at "first". In a single-node cluster, later leases are contiguous, so
+-- no larger range is needed.
+CREATE OR REPLACE FUNCTION allwrite.active_block(declared allwrite.sequence, first numeric) RETURNS bigint
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT CASE WHEN dealt.served = 1 THEN dealt.size
+              WHEN declared.increment > 0 THEN allwrite.running_block(dealt.size, declared.increment, first, declared.user_max)
+              ELSE allwrite.running_block(dealt.size, declared.increment, declared.user_min, first) END
+    FROM allwrite.shares_from(declared, first) dealt
+$$;
+REVOKE ALL ON FUNCTION allwrite.active_block(allwrite.sequence, numeric) FROM PUBLIC;
+
 -- Updates the ranges after DDL. If home is true, this is the transaction that made the change. It also updates
 -- allwrite.sequence, whose rows are replicated. On other nodes, the same changes leave the node with its share or with
 -- an empty range, and the rows arrive through replication.
@@ -261,7 +274,7 @@ BEGIN
     restarted := NOT s.known OR s.pending OR statement IS NULL OR NOT called AND regexp_replace(statement, '"([^"]|"")*"', '', 'g') ~* '\mrestart\M';
     until := CASE WHEN declared.increment > 0 THEN least(s.high, declared.user_max) ELSE greatest(s.high, declared.user_min) END;
     room := trunc((until::numeric - position) / declared.increment);
-    IF NOT restarted AND s.runs <> 'elsewhere' AND NOT allwrite.is_claimed(declared.home, s.claim) AND sign(step) = sign(declared.increment)
+    IF NOT restarted AND s.runs = 'here' AND NOT allwrite.is_claimed(declared.home, s.claim) AND sign(step) = sign(declared.increment)
        AND room >= least_room THEN
       -- The active range stays on this node. Other nodes get new shares after all leased values or, if those are now
       -- out of bounds, from this range.
@@ -351,10 +364,7 @@ BEGIN
     EXECUTE format('SELECT last_value, is_called FROM %s', s.sequence::regclass) INTO position, called;
     first := position + CASE WHEN called THEN declared.increment ELSE 0 END::numeric;
     SELECT * INTO dealt FROM allwrite.shares_from(declared, first);
-    -- In a single-node cluster, later leases are contiguous, so no larger range is needed.
-    own_size := CASE WHEN dealt.served = 1 THEN dealt.size
-                     WHEN declared.increment > 0 THEN allwrite.running_block(dealt.size, declared.increment, first, declared.user_max)
-                     ELSE allwrite.running_block(dealt.size, declared.increment, declared.user_min, first) END;
+    own_size := allwrite.active_block(declared, first);
     last := CASE WHEN declared.increment > 0 THEN least(declared.user_max, first + (own_size - 1)::numeric * declared.increment)
                  ELSE greatest(declared.user_min, first + (own_size - 1)::numeric * declared.increment) END;
     PERFORM allwrite.enforce_range(s.sequence, position, last, declared);
@@ -401,7 +411,9 @@ DECLARE
 BEGIN
   SELECT * INTO declared FROM allwrite.sequence q WHERE q.name = held.name;
   IF declared.epoch IS DISTINCT FROM lease_epoch THEN RETURN false; END IF;
-  IF held.high::numeric + declared.increment = first THEN
+  -- A setval() that failed may have left the position beyond the range.
+  IF held.high::numeric + declared.increment = first
+     AND coalesce((held.high::numeric - allwrite.raw_pg_sequence_last_value(held.sequence)) * declared.increment >= 0, true) THEN
     PERFORM allwrite.enforce_range(held.sequence, held.low, last, declared);
   ELSE
     -- A backend that has cached the old bound would allocate beyond the end of an earlier range.
@@ -410,6 +422,7 @@ BEGIN
       SET LOCAL lock_timeout = '50ms';
       PERFORM allwrite.lock_sequence(held.sequence);
     END IF;
+    PERFORM allwrite.remember_issued(held, declared);
     IF (CASE WHEN declared.increment > 0 THEN declared.user_max ELSE declared.user_min END - declared.next) / declared.increment < scarce THEN
       PERFORM allwrite.set_aside(held, declared, 1);
     END IF;
@@ -454,7 +467,7 @@ SELECT u.name, u.relname, u.epoch, u.cycle, u.next BETWEEN u.user_min AND u.user
          ORDER BY abs(s.first::numeric - u.high) LIMIT 1) AS spare,
        EXISTS (SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = u.sequence AND d.deptype = 'i'
                UNION ALL SELECT FROM pg_depend d WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = u.sequence AND d.classid = 'pg_attrdef'::regclass) AS watched
-  FROM (SELECT g.sequence, g.name, c.relname::text, q.increment, g.low, g.high, pg_sequence_last_value(g.sequence) AS position,
+  FROM (SELECT g.sequence, g.name, c.relname::text, q.increment, g.low, g.high, allwrite.raw_pg_sequence_last_value(g.sequence) AS position,
                q.next, q.user_min, q.user_max, q.epoch, q.cycle
           FROM allwrite.range g JOIN allwrite.sequence q ON q.name = g.name JOIN pg_class c ON c.oid = g.sequence
          WHERE NOT g.opened AND NOT g.pending

@@ -1,53 +1,143 @@
 /**
- * Handles setval() upcalls from transactions with a fixed snapshot (setval-upcall.sql).
+ * Prepares this node's range for a backend that calls setval() (setval.sql, ADR 118).
+ *
+ * Contract
+ * 1. When the upcall is granted, the value is in this node's range, and all values that other nodes can still allocate come after it.
+ *    If that needed a change, the change is in the journal.
+ * 2. The range stays as it is until the backend has set the position or has failed. That does not depend on its client.
+ * 3. If the backend fails before it sets the position, the sequence goes on from the old position or after a gap.
  *
  * @module
  */
-import type { ActiveRanges } from './active-range.ts'
+import { setTimeout as delay } from 'node:timers/promises'
 import {
   createUpcallTracker,
   parseUpcallNotice,
+  type InternalTransactions,
   type Query,
   type SessionUpcalls,
   type UpcallRequest,
+  type UpcallResponder,
 } from '../../feature-api.ts'
+import { switchTimeoutMs, type SequenceLeaser } from './leases.ts'
+import type { Positions } from './reading/positions.ts'
+import type { RangeSwitches } from './range-switches.ts'
 
 /** The first word of a setval() upcall. */
 export const setvalUpcall = 'setval'
 
-const standSql = 'SELECT allwrite.stand_at($1, $2, $3)::text AS stands'
-/**
- * Matches if the active range is on another node and the row has changed since the transaction's snapshot, so that the
- * transaction could not alter the sequence itself.
- */
-const elsewhereSql = `SELECT name FROM allwrite.range WHERE sequence = $1 AND runs = 'elsewhere' AND xmin::text <> $2`
+/** How many times the range is changed while uncommitted DDL has locked its row, and the pause between the attempts. */
+const attemptsMax = 20
+const retryMs = 100
+const lockNotAvailable = '55P03'
+
+const nameSql = 'SELECT name FROM allwrite.range WHERE sequence = $1'
+const rangeSql = `SELECT g.runs, g.high::text, q.increment::text, ($3::int8 BETWEEN q.user_min AND q.user_max)::text AS fits,
+    allwrite.is_local_move(g.sequence, $2, $3)::text AS local
+  FROM allwrite.range g JOIN allwrite.sequence q USING (name) WHERE g.sequence = $1`
+const restartSql = 'SELECT allwrite.restart_range($1, $2, $3, $4, $5, $6)::text AS covers'
+const otherUsersSql = 'SELECT WHERE allwrite.has_other_users($1, $2)'
+const hasLeftSql = 'SELECT WHERE allwrite.raw_pg_try_advisory_xact_lock_shared($1::int8)'
 
 export interface SetvalOptions {
   /** Opens the connection on the first upcall. */
   readonly open: () => Promise<{ readonly answers: Query }>
   /** Runs on a connection that is never blocked for long. */
   readonly query: Query
-  readonly activeRanges: Pick<ActiveRanges, 'take'>
+  readonly internal: Pick<InternalTransactions, 'run'>
+  readonly leaser: Pick<SequenceLeaser, 'exclusively'>
+  readonly jumps: Pick<RangeSwitches, 'asking' | 'switchWithin'>
+  readonly positions: Positions
+  /** The sequences that are being set. Their values must not be returned to other nodes. */
+  readonly setting: Set<string>
   readonly onLost: (error: unknown) => void
+  readonly onError: (error: unknown) => void
+}
+
+interface Call {
+  readonly pid: number
+  readonly name: string
+  /** The OID. */
+  readonly sequence: string
+  readonly current: string
+  readonly value: string
+  readonly called: string
+  /** The advisory lock that the backend holds until it has set the position. */
+  readonly key: string
+  readonly upcall: UpcallResponder
+}
+
+const grant = async ({ query }: SetvalOptions, { upcall, key }: Call): Promise<void> => {
+  upcall.answer(true)
+  while ((await query(hasLeftSql, [key], 'setval_left')).length === 0) await delay(1)
+}
+
+/** Returns true if the call moves forward on this node, but another node has already allocated a later value. */
+const isOvertaken = async ({ positions }: SetvalOptions, call: Call, increment: bigint): Promise<boolean> => {
+  const value = BigInt(call.value)
+  if ((value - BigInt(call.current)) * increment < 0n) return false
+  const position = await positions.of(call.sequence)
+  return position !== undefined && (position.value - value) * increment > 0n
+}
+
+const prepare = async (options: SetvalOptions, call: Call): Promise<void> => {
+  const { query, internal, jumps, positions } = options
+  const { pid, name, sequence, value } = call
+  const [range] = await query(rangeSql, [sequence, call.current, value], 'setval_range')
+  if (range?.['fits'] !== 'true') return
+  if (range['local'] === 'true') return grant(options, call)
+  const keepsLeases =
+    range['runs'] !== 'elsewhere' && (await isOvertaken(options, call, BigInt(range['increment'] ?? 1)))
+  const values = [sequence, value, call.called, keepsLeases, range['high'], pid]
+  await jumps.switchWithin(switchTimeoutMs, name, async () => {
+    for (;;) {
+      const covers = (await internal.run(restartSql, values))[0]?.['covers']
+      if (covers == null) return false
+      // A transaction may have cached the old bound just before the commit.
+      if (covers === 'true' || (await query(otherUsersSql, [sequence, pid])).length === 0) break
+    }
+    // Other nodes may be allocating without asking for the active range.
+    if (range['runs'] !== 'here') await positions.appliedElsewhere()
+    await grant(options, call)
+    return true
+  })
+}
+
+const handle = async (options: SetvalOptions, call: Call): Promise<void> => {
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return await options.leaser.exclusively(call.name, () => {
+        options.setting.add(call.name)
+        return prepare(options, call).finally(() => options.setting.delete(call.name))
+      })
+    } catch (error) {
+      if ((error as { code?: unknown }).code !== lockNotAvailable || attempt >= attemptsMax) throw error
+    }
+    await delay(retryMs)
+  }
 }
 
 /** Creates the setval() handler for one session. */
-export const createSetvalHandler = ({ open, query, activeRanges, onLost }: SetvalOptions): SessionUpcalls => {
+export const createSetvalHandler = (pid: number, options: SetvalOptions): SessionUpcalls => {
+  const { open, query, jumps, onLost, onError } = options
   const tracker = createUpcallTracker({ open, onLost, onOver: () => undefined })
-  const stand = async (values: readonly (string | undefined)[]): Promise<boolean> =>
-    (await query(standSql, values))[0]?.['stands'] === 'true'
+  let latest: UpcallResponder | undefined
 
   const ask = async (asked: UpcallRequest): Promise<void> => {
     const upcall = await tracker.begin(asked)
     if (upcall === undefined) return
-    const [sequence, value, called, seen] = asked.words
-    const values = [sequence, value, called]
-    if (await stand(values)) return upcall.answer(true)
-    const [row] = await query(elsewhereSql, [sequence, seen])
-    if (row?.['name'] == null) return upcall.answer(false)
-    upcall.deferResponse()
-    await activeRanges.take(row['name'])
-    upcall.answer(await stand(values))
+    const [sequence = '', current = '', value = '', called = '', key = ''] = asked.words
+    latest = upcall
+    jumps.asking.add(pid)
+    try {
+      const name = (await query(nameSql, [sequence], 'setval_name'))[0]?.['name']
+      if (name != null) await handle(options, { pid, name, sequence, current, value, called, key, upcall })
+    } catch (error) {
+      onError(error)
+    } finally {
+      if (latest === upcall) jumps.asking.delete(pid)
+      upcall.answer(false)
+    }
   }
 
   return {

@@ -1,67 +1,188 @@
 /**
- * Replaces setval with the equivalent ALTER SEQUENCE, so that it is transactional and journaled. It runs with the
- * caller's privileges and requires ownership, whereas PostgreSQL requires UPDATE. The manual lists the differences.
+ * Replaces setval (ADR 118). The built-in still sets the position, so a rollback does not undo it, and it sets
+ * currval(). Before that, an upcall makes the agent ensure that the value is in this node's range, and that no other
+ * node allocates an earlier one (setval-upcall.ts).
+ *
+ * The agent cannot do that for a sequence that the caller's transaction has created or altered. That transaction
+ * journals the new position itself when it commits.
  */
 
--- Returns the command that sets the value, or NULL if the agent has set it. is_last: nextval() must follow the command.
-CREATE OR REPLACE FUNCTION allwrite.plan_setval(sequence regclass, value bigint, is_called boolean,
-  OUT command text, OUT is_last boolean)
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-  target text; step bigint; lowest bigint; highest bigint;
-  replica boolean := current_setting('session_replication_role') = 'replica';
+DROP FUNCTION IF EXISTS allwrite.plan_setval(regclass, bigint, boolean), allwrite.mark_previous_value(regclass),
+  allwrite.stand_at(oid, bigint, boolean);
+
+-- Returns true if a sequence can move forward to this value without the other nodes, because all of their values come
+-- later.
+CREATE OR REPLACE FUNCTION allwrite.is_local_move(target oid, current bigint, value bigint) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT EXISTS (
+    SELECT FROM allwrite.range g JOIN allwrite.sequence q USING (name)
+     WHERE g.sequence = target AND g.leads AND NOT g.opened AND NOT allwrite.is_claimed(q.home, g.claim)
+       AND g.filenode = pg_relation_filenode(target) AND value BETWEEN SYMMETRIC g.low AND g.high
+       AND (value::numeric - current) * q.increment >= 0 AND (value::numeric - g.low) % q.increment = 0)
+$$;
+
+-- Returns true if a backend other than this one and "except_pid" may have cached the sequence's bound.
+CREATE OR REPLACE FUNCTION allwrite.has_other_users(target oid, except_pid integer) RETURNS boolean
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  SELECT EXISTS (
+    SELECT FROM pg_lock_status() l
+     WHERE l.locktype = 'relation' AND l.relation = target AND l.mode = 'RowExclusiveLock' AND l.granted
+       AND l.pid NOT IN (except_pid, allwrite.raw_pg_backend_pid())
+       AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database()))
+$$;
+
+-- Runs in an internal transaction. Starts a new epoch in which the active range is here and begins at "value". To the
+-- other nodes, this is a RESTART, so they take new shares. This node takes no lock, and the caller of setval() sets the
+-- position afterwards.
+-- Returns false if the range ends before "cached", or NULL if the sequence is unknown.
+--
+-- keeps_leases: true if other nodes have allocated later values, which must not be leased again.
+-- cached: the bound that open transactions may have cached. If there are any, the range extends to it.
+CREATE OR REPLACE FUNCTION allwrite.restart_range(target oid, value bigint, called boolean, keeps_leases boolean,
+  cached bigint, caller integer) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '50ms' AS $$
+DECLARE held allwrite.range; declared allwrite.sequence; step numeric; last numeric; after numeric; dealt record;
 BEGIN
-  SELECT format('%I.%I', n.nspname, c.relname), s.seqincrement, s.seqmin, s.seqmax INTO target, step, lowest, highest
-    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_sequence s ON s.seqrelid = c.oid
-   WHERE c.oid = sequence;
-  IF target IS NULL THEN
-    RAISE EXCEPTION '"%" is not a sequence', sequence USING ERRCODE = '42809';
+  SELECT * INTO held FROM allwrite.range g WHERE g.sequence = target FOR UPDATE;
+  SELECT * INTO declared FROM allwrite.sequence q WHERE q.name = held.name FOR UPDATE;
+  IF NOT FOUND THEN RETURN NULL; END IF;
+  step := declared.increment;
+  IF keeps_leases THEN
+    last := value + step * CASE WHEN value BETWEEN SYMMETRIC held.low AND held.high
+      THEN div(held.high::numeric - value, step) ELSE 0 END;
+    -- If this node has to apply the record like the others, its share is the one before theirs.
+    SELECT * INTO dealt FROM allwrite.shares_from(declared, declared.next);
+    after := value + step * (greatest(0, div(declared.next - value, step)) + 1 + dealt.size);
+  ELSE
+    last := value + step * (called::integer + allwrite.active_block(declared, value + step * called::integer) - 1);
+    IF (cached - last) * step > 0 AND allwrite.has_other_users(target, caller) THEN
+      last := value + step * (div(cached::numeric - value, step) + 1);
+    END IF;
+    after := last + step;
   END IF;
-  IF value NOT BETWEEN lowest AND highest THEN
-    RAISE EXCEPTION 'setval: value % is out of bounds for sequence "%" (%..%)', value, (SELECT relname FROM pg_class WHERE oid = sequence), lowest, highest
-      USING ERRCODE = '22003';
+  last := least(declared.user_max, greatest(declared.user_min, last));
+  SELECT * INTO dealt FROM allwrite.shares_from(declared, after);
+  PERFORM allwrite.enforce_range(target, value, last::bigint, declared);
+  UPDATE allwrite.range SET runs = 'here', leads = true, kept_low = NULL, kept_high = NULL WHERE sequence = target;
+  UPDATE allwrite.sequence q SET epoch = q.epoch + 1, next = after + step * dealt.size * greatest(dealt.served - 1, 0),
+         block = dealt.size, shares = dealt.served, home = coalesce((SELECT n.node FROM allwrite.node n), 0)
+   WHERE q.name = held.name;
+  PERFORM allwrite.journal(
+    format('ALTER SEQUENCE %s RESTART WITH %s', held.name,
+      value + CASE WHEN called AND value + step BETWEEN declared.user_min AND declared.user_max THEN step ELSE 0 END),
+    'allwrite', '{"search_path": "pg_catalog"}', '{}', 'restart');
+  PERFORM allwrite.write_statements();
+  -- Until the caller sets the position, no session may go on from the old range into values that other nodes have
+  -- leased.
+  IF (value::numeric - held.high) * step > 0 THEN PERFORM allwrite.raw_setval(target, last::bigint, true); END IF;
+  RETURN keeps_leases OR (cached - last) * step <= 0;
+END $$;
+
+-- Gives a sequence a new file and its declared bounds until this transaction ends. No event trigger of a user fires.
+CREATE OR REPLACE FUNCTION allwrite.restart_in_transaction(target regclass) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET session_replication_role = replica AS $$
+BEGIN
+  UPDATE pg_sequence_here p SET seqmin = q.user_min, seqmax = q.user_max, seqcycle = q.cycle
+    FROM allwrite.range g JOIN allwrite.sequence q USING (name) WHERE g.sequence = target AND p.seqrelid = target;
+  EXECUTE format('ALTER SEQUENCE %s RESTART', target);
+  PERFORM allwrite.truncate_restarted();
+END $$;
+
+CREATE OR REPLACE FUNCTION allwrite.set_with_agent(target regclass, current bigint, value bigint, called boolean)
+RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE key bigint := hashtextextended(gen_random_uuid()::text, 0);
+BEGIN
+  -- The agent leaves the range as it is while this lock is held. The exception below releases it, as does any other.
+  PERFORM allwrite.raw_pg_advisory_xact_lock(key);
+  IF NOT allwrite.ask_agent(concat_ws(' ', '@aboutSetval@', target::oid, current, value, called::text, key)) THEN
+    RAISE EXCEPTION 'could not serialize access due to a concurrent change of sequence %', target
+      USING ERRCODE = '40001', HINT = 'Retry the transaction.';
+  END IF;
+  PERFORM allwrite.see_bounds();
+  PERFORM allwrite.raw_setval(target, value, called);
+  RAISE SQLSTATE 'AW00S';
+EXCEPTION WHEN SQLSTATE 'AW00S' THEN NULL;
+END $$;
+
+-- Does the work of setval() for a role.
+CREATE OR REPLACE FUNCTION allwrite.set_position(target regclass, value bigint, called boolean, role name) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE relation record; held record; bounds record; current bigint; is_own boolean;
+BEGIN
+  -- Takes the lock that the built-in takes, and rejects other relations.
+  PERFORM allwrite.raw_pg_sequence_last_value(target);
+  SELECT c.xmin, c.relpersistence, (parse_ident(target::text))[cardinality(parse_ident(target::text))] AS name
+    INTO relation FROM (SELECT) one LEFT JOIN pg_class c ON c.oid = target;
+  IF NOT has_sequence_privilege(role, target::oid, 'UPDATE') THEN
+    RAISE EXCEPTION 'permission denied for sequence %', relation.name USING ERRCODE = '42501';
+  END IF;
+  SELECT g.xmin, g.pending INTO held FROM allwrite.range g WHERE g.sequence = target;
+  -- These sequences have their declared bounds, and the built-in rejects a read-only transaction.
+  IF relation.relpersistence = 't' OR held.pending OR current_setting('transaction_read_only')::boolean
+     OR held.xmin IS NULL AND relation.xmin IS NOT NULL THEN
+    PERFORM allwrite.raw_setval(target, value, called);
+    RETURN;
+  END IF;
+  SELECT s.seqmin, s.seqmax INTO bounds FROM pg_sequence s WHERE s.seqrelid = target;
+  IF value NOT BETWEEN bounds.seqmin AND bounds.seqmax THEN
+    RAISE EXCEPTION 'setval: value % is out of bounds for sequence "%" (%..%)', value, relation.name, bounds.seqmin,
+      bounds.seqmax USING ERRCODE = '22003';
+  END IF;
+  EXECUTE format('SELECT last_value FROM %s', target) INTO current;
+  is_own := coalesce(allwrite.own_write(held.xmin), false);
+  IF NOT is_own AND allwrite.has_agent() THEN
+    PERFORM allwrite.set_with_agent(target, current, value, called);
+    RETURN;
+  END IF;
+  IF NOT (is_own AND allwrite.is_local_move(target, current, value))
+    THEN PERFORM allwrite.restart_in_transaction(target); END IF;
+  PERFORM allwrite.raw_setval(target, value, called);
+END $$;
+REVOKE ALL ON FUNCTION allwrite.is_local_move(oid, bigint, bigint), allwrite.has_other_users(oid, integer),
+  allwrite.restart_range(oid, bigint, boolean, boolean, bigint, integer), allwrite.restart_in_transaction(regclass),
+  allwrite.set_with_agent(regclass, bigint, bigint, boolean), allwrite.set_position(regclass, bigint, boolean, name)
+    FROM PUBLIC;
+
+-- setval() inserts into this view, because a column default is the only way to identify the calling role that the
+-- caller cannot forge.
+CREATE OR REPLACE VIEW allwrite.standing AS SELECT 0::oid AS sequence, 0::bigint AS value, false AS called,
+  ''::name AS role WHERE false;
+ALTER VIEW allwrite.standing ALTER COLUMN role SET DEFAULT current_user;
+REVOKE ALL ON allwrite.standing FROM PUBLIC;
+GRANT INSERT (sequence, value, called) ON allwrite.standing TO PUBLIC;
+
+CREATE OR REPLACE FUNCTION allwrite.ask_to_stand() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  PERFORM allwrite.set_position(NEW.sequence, NEW.value, NEW.called, NEW.role);
+  RETURN NEW;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.ask_to_stand() FROM PUBLIC;
+CREATE OR REPLACE TRIGGER asks INSTEAD OF INSERT ON allwrite.standing FOR EACH ROW EXECUTE FUNCTION allwrite.ask_to_stand();
+
+-- A read-only transaction cannot insert into the view. It can set only temporary sequences, which the session's role
+-- must be allowed to.
+CREATE OR REPLACE FUNCTION allwrite.set_position_read_only(target regclass, value bigint, called boolean) RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+  SELECT allwrite.set_position(target, value, called, allwrite.session_role()::name)
+    WHERE current_setting('transaction_read_only')::boolean
+$$;
+
+CREATE OR REPLACE FUNCTION pg_catalog.setval(sequence regclass, value bigint, is_called boolean) RETURNS bigint
+LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE replica boolean := current_setting('session_replication_role') = 'replica';
+BEGIN
+  IF current_setting('transaction_read_only')::boolean THEN
+    PERFORM allwrite.set_position_read_only(sequence, value, is_called);
+    RETURN value;
   END IF;
   -- The view's trigger must fire (features/replica-role).
   IF replica THEN PERFORM allwrite.as_replica(false); END IF;
-  -- If this inserts a row, the agent has set the value outside the transaction (setval-upcall.sql).
   INSERT INTO allwrite.standing (sequence, value, called) VALUES (sequence, value, is_called);
-  IF NOT FOUND THEN
-    is_last := is_called AND value::numeric + step NOT BETWEEN lowest AND highest;
-    IF is_called AND NOT is_last THEN value := value + step; END IF;
-    command := format('ALTER SEQUENCE %s RESTART WITH %s', target, value);
-  END IF;
   IF replica THEN PERFORM allwrite.as_replica(true); END IF;
-END $$;
-
--- Marks the value before a restarted sequence's first as used, so that last_value shows it. Any user may call this,
--- because the next value stays the same, and the transaction has the sequence to itself.
-CREATE OR REPLACE FUNCTION allwrite.mark_previous_value(target regclass) RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-  PERFORM allwrite.raw_setval(target, d.last_value - p.seqincrement, true)
-     FROM pg_sequence_here p, allwrite.raw_pg_get_sequence_data(target) d
-    WHERE p.seqrelid = target AND NOT d.is_called
-      AND d.last_value::numeric - p.seqincrement BETWEEN p.seqmin AND p.seqmax
-      AND (EXISTS (SELECT FROM allwrite.range g WHERE g.sequence = target AND g.pending AND allwrite.own_write(g.xmin))
-           OR EXISTS (SELECT FROM pg_class c WHERE c.oid = target AND c.relnamespace = pg_my_temp_schema()));
-END $$;
-
--- These functions have no SET clause, because the user's event triggers need the session's search_path.
-CREATE OR REPLACE FUNCTION pg_catalog.setval(sequence regclass, value bigint, is_called boolean) RETURNS bigint
-LANGUAGE plpgsql VOLATILE STRICT AS $$
-DECLARE planned pg_catalog.record := allwrite.plan_setval(sequence, value, is_called);
-BEGIN
-  IF planned.command IS NULL THEN RETURN value; END IF;
-  EXECUTE planned.command;
-  IF planned.is_last THEN
-    PERFORM pg_catalog.nextval(sequence);
-  ELSIF is_called THEN
-    PERFORM allwrite.mark_previous_value(sequence);
-  END IF;
+  PERFORM set_config('allwrite.sequence_positions', '', true);
   RETURN value;
 END $$;
 CREATE OR REPLACE FUNCTION pg_catalog.setval(sequence regclass, value bigint) RETURNS bigint
-LANGUAGE plpgsql VOLATILE STRICT AS $$
-BEGIN
-  RETURN pg_catalog.setval(sequence, value, true);
-END $$;
+LANGUAGE sql VOLATILE STRICT AS 'SELECT pg_catalog.setval($1, $2, true)';

@@ -46,28 +46,3 @@ DO $$ BEGIN
   EXECUTE 'CREATE OR REPLACE VIEW information_schema.columns AS ' || replace(pg_get_viewdef('information_schema.columns'), 'pg_sequence_here', 'pg_sequence');
 END $$;
 SET LOCAL allow_system_table_mods = off;
-
--- pg_dump (PostgreSQL 18) reads a sequence's value with this function. It returns the last value that any node may have
--- allocated, not only this node, so a restored sequence never repeats a value. Like the built-in function, it returns
--- NULL if the caller may not read the sequence.
-DO $replace$
-BEGIN
-  IF NOT EXISTS (SELECT FROM pg_catalog.pg_proc p WHERE p.oid < 10000 AND p.proname ~ '^(raw_)?pg_get_sequence_data$' AND array_length(p.proallargtypes, 1) = 3) THEN
-    RETURN;
-  END IF;
-  UPDATE pg_catalog.pg_proc SET proname = 'raw_pg_get_sequence_data', pronamespace = 'allwrite'::regnamespace
-   WHERE oid = to_regprocedure('pg_catalog.pg_get_sequence_data(regclass)') AND oid < 10000;
-  CREATE OR REPLACE FUNCTION pg_catalog.pg_get_sequence_data(sequence_oid regclass, OUT last_value bigint, OUT is_called boolean)
-  LANGUAGE plpgsql VOLATILE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-  DECLARE declared allwrite.sequence;
-  BEGIN
-    IF NOT coalesce(has_sequence_privilege(allwrite.session_role(), sequence_oid::oid, 'SELECT'), false) THEN RETURN; END IF;
-    SELECT d.last_value, d.is_called INTO last_value, is_called FROM allwrite.raw_pg_get_sequence_data(sequence_oid) d;
-    SELECT q.* INTO declared FROM allwrite.range g JOIN allwrite.sequence q ON q.name = g.name
-     WHERE g.sequence = sequence_oid AND NOT g.opened AND NOT g.pending;
-    IF declared.name IS NOT NULL THEN
-      last_value := greatest(declared.user_min, least(declared.user_max, declared.next - declared.increment));
-      is_called := true;
-    END IF;
-  END $$;
-END $replace$;

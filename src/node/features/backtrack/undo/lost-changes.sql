@@ -92,7 +92,8 @@ BEGIN
   END IF;
   -- This changes nothing, but it locks the sequence and conflicts with any later lease.
   EXECUTE format('ALTER SEQUENCE %s INCREMENT BY %s', target, declared.step);
-  last := (pg_get_sequence_data(target)).last_value;
+  SELECT q.next - q.increment INTO last FROM allwrite.range g JOIN allwrite.sequence q ON q.name = g.name
+   WHERE g.sequence = target;
   last := CASE WHEN declared.step > 0 THEN greatest(last, lost, declared.seqmin) ELSE least(last, lost, declared.seqmax) END;
   IF last + declared.step BETWEEN declared.seqmin AND declared.seqmax THEN
     PERFORM setval(target, last::bigint);

@@ -1,0 +1,188 @@
+/** setval() is permanent and blocks no other session, and a sequence reads the same on all nodes (ADR 118). */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import type pg from 'pg'
+import { connectTo } from '#testing/cluster-client.ts'
+import { needsCluster } from '#testing/cluster.ts'
+import { assertAllEqual } from '#testing/equality.ts'
+import { outcomeOf } from '#testing/errors.ts'
+import { until } from '#testing/wait.ts'
+import { useSharedCluster } from '../../system/rules-cluster.ts'
+
+const skip = needsCluster
+const bench = useSharedCluster()
+
+const valueOf = async (client: pg.Client, sql: string): Promise<string> =>
+  String((await client.query<unknown[]>({ text: `select (${sql})::text`, rowMode: 'array' })).rows[0]?.[0])
+
+/** Calls `use` with two sessions of the cluster endpoint. */
+async function withSessions(use: (one: pg.Client, other: pg.Client) => Promise<void>): Promise<void> {
+  const clients = [await connectTo(bench.cluster().url), await connectTo(bench.cluster().url)] as const
+  try {
+    await use(...clients)
+  } finally {
+    await Promise.all(clients.map((client) => client.end()))
+  }
+}
+
+const endings = {
+  rollback: ['rollback'],
+  savepoint: ['rollback to early', 'commit'],
+  error: ['select 1 / 0', 'commit'],
+}
+
+for (const [sign, options] of [
+  [1, ''],
+  [-1, 'increment -1'],
+] as const)
+  test(`no rollback undoes setval() on a sequence with increment ${sign}`, { skip }, () =>
+    withSessions(async (one, other) => {
+      const name = sign > 0 ? 'ascending' : 'descending'
+      await one.query(`create sequence ${name} ${options}`)
+      for (const [ending, statements] of Object.entries(endings))
+        for (const target of [1_000, 66_000, 5_000_000, 7].map((value) => sign * value)) {
+          await one.query('begin; savepoint early')
+          await one.query(`select setval('${name}', ${target})`)
+          for (const sql of statements) await outcomeOf(one.query(sql))
+          assert.equal(await valueOf(other, `nextval('${name}')`), String(target + sign), ending)
+        }
+    }),
+  )
+
+test('setval() and nextval() do not wait for each other’s open transactions', { skip }, () =>
+  withSessions(async (one, other) => {
+    await one.query('create sequence busy cache 1')
+    await other.query(`begin; select nextval('busy')`)
+    for (const isolation of ['read committed', 'repeatable read', 'serializable']) {
+      await one.query(`begin isolation level ${isolation}`)
+      for (const target of [3_000_000, 5]) {
+        assert.equal(await valueOf(one, `setval('busy', ${target})`), String(target))
+        assert.equal(await valueOf(one, `currval('busy')`), String(target))
+        assert.equal(await valueOf(other, `nextval('busy')`), String(target + 1))
+      }
+      await one.query('commit')
+    }
+    await other.query('commit')
+  }),
+)
+
+test('setval() needs only UPDATE, discards cached values and fires no event trigger', { skip }, async () => {
+  const role = `setter_${process.pid}`
+  await bench.setUp(
+    `create sequence granted cache 10; create sequence hidden; create role ${role}`,
+    `grant update on granted to ${role}; grant usage on hidden to ${role}; create table fired (tag text)`,
+    `create function fire() returns event_trigger language plpgsql security definer as 'begin insert into fired values (tg_tag); end'`,
+    `create event trigger fire on ddl_command_end when tag in ('ALTER SEQUENCE') execute function fire()`,
+  )
+  await bench.withClient(1, async (client) => {
+    await client.query(`set role ${role}`)
+    assert.equal(await valueOf(client, `nextval('granted')`), '1')
+    for (const target of [500, 900_000, 3]) {
+      await client.query(`select setval('granted', ${target}, false)`)
+      assert.equal(await valueOf(client, `nextval('granted')`), String(target))
+    }
+    assert.equal(await outcomeOf(client.query(`select setval('hidden', 5)`)), '42501')
+    assert.equal(await valueOf(client, `pg_sequence_last_value('granted')`), 'null')
+    await client.query('reset role; begin read only')
+    assert.equal(await outcomeOf(client.query(`select setval('hidden', 5)`)), '25006')
+    await client.query('rollback')
+  })
+  assert.equal(await bench.everywhere('select count(*) from fired'), '0')
+  await bench.setUp('drop event trigger fire; drop sequence granted, hidden', `drop role ${role}`)
+})
+
+test('setval() belongs to a transaction that has created or restarted the sequence', { skip }, () =>
+  withSessions(async (one, other) => {
+    await one.query(`begin; create sequence own; select setval('own', 200000); commit`)
+    await one.query(`begin; alter sequence own restart; select setval('own', 5)`)
+    assert.equal(await valueOf(one, `pg_sequence_last_value('own')`), '5')
+    await one.query('rollback')
+    assert.equal(await valueOf(other, `nextval('own')`), '200001')
+    await one.query(`begin; alter sequence own rename to owned; select setval('owned', 900000); commit`)
+    assert.equal(await valueOf(other, `nextval('owned')`), '900001')
+    await one.query(`begin; select setval('owned', 3); alter sequence owned increment 2; commit`)
+    assert.equal(await valueOf(other, `nextval('owned')`), '5')
+    await one.query(`begin; select setval('owned', 1); drop sequence owned; commit`)
+    await assertAllEqual(bench.cluster())
+  }),
+)
+
+test('setval() voids the ranges of the other nodes, but repeats none of their later values', { skip }, async () => {
+  await bench.setUp('create sequence spread')
+  const [first, second] = [await bench.on(1), await bench.on(2)]
+  // While a transaction uses the sequence, the other node takes its values from a range of its own.
+  await first.query(`begin; select nextval('spread')`)
+  const taken = Number(await valueOf(second, `nextval('spread')`))
+  await first.query(`select setval('spread', ${taken - 1}); commit`)
+  assert(Number(await valueOf(first, `nextval('spread')`)) > taken)
+  await first.query(`begin; select setval('spread', 9000000); rollback`)
+  assert(Number(await valueOf(second, `nextval('spread')`)) > 9_000_000)
+})
+
+for (const [table, restart] of Object.entries({
+  altered: 'alter sequence altered_id_seq restart',
+  truncated: 'truncate truncated restart identity',
+}))
+  test(`an uncommitted restart blocks nextval() on the other nodes: ${restart}`, { skip }, async () => {
+    await bench.setUp(`create table ${table} (id serial primary key)`)
+    const next = `nextval('${table}_id_seq')`
+    await bench.withClient(2, async (second) => {
+      await bench.withClient(1, async (first) => {
+        await first.query(`begin; ${restart}`)
+        // The statement does not wait for a node that is slow to respond.
+        const locks = `select count(*) from pg_lock_status() where relation = '${table}_id_seq'::regclass
+          and mode = 'AccessExclusiveLock' and granted`
+        await until('n2 has locked the sequence', async () => (await valueOf(second, locks)) !== '0')
+        assert.equal(await outcomeOf(second.query(`set local lock_timeout = '50ms'; select ${next}`)), '55P03')
+        await first.query(`insert into ${table} default values; commit`)
+      })
+      await assertAllEqual(bench.cluster())
+      assert(Number(await valueOf(second, next)) > 1)
+    })
+  })
+
+/** Returns the distinct results of all ways to read a sequence, on all nodes. */
+async function readEverywhere(name: string): Promise<string[]> {
+  const readings = [
+    `select last_value from pg_sequences where sequencename = '${name}'`,
+    `select max(last_value) filter (where sequencename = '${name}') from pg_sequences`,
+    `pg_sequence_last_value('${name}')`,
+    `select ${name}.last_value from ${name} where is_called`,
+    `select last_value from (table public.${name}) s where is_called`,
+    `select last_value from pg_get_sequence_data('${name}') where is_called`,
+  ]
+  const values = new Set<string>()
+  for (const node of [1, 2, 3]) for (const sql of readings) values.add(await valueOf(await bench.on(node), sql))
+  return [...values]
+}
+
+test('a sequence shows its last value on every node', { skip }, async () => {
+  await bench.setUp('create table counted (id serial primary key); create sequence another')
+  assert.deepEqual(await readEverywhere('counted_id_seq'), ['null'])
+  await bench.setUp('insert into counted select from generate_series(1, 5000)')
+  assert.deepEqual(await readEverywhere('counted_id_seq'), ['5000'])
+  await bench.setUp(`select setval('counted_id_seq', 40)`)
+  assert.deepEqual(await readEverywhere('counted_id_seq'), ['40'])
+})
+
+test('after concurrent use, a sequence shows a value that no node has passed', { skip }, async () => {
+  await bench.setUp('create sequence shared')
+  const [first, second] = [await bench.on(1), await bench.on(2)]
+  await first.query(`begin; select nextval('shared')`)
+  const taken = await valueOf(second, `nextval('shared')`)
+  await first.query('commit')
+  const [shown, ...others] = await readEverywhere('shared')
+  assert(Math.min(...[shown, ...others].map(Number)) >= Number(taken), `${shown} after ${taken}`)
+})
+
+test('code that selects from a sequence on another node sees its last value', { skip }, async () => {
+  await bench.setUp(
+    `create sequence walked; create function position_of(name text) returns bigint language plpgsql as $$
+       declare found bigint; begin execute format('select last_value from %I', name) into found; return found; end $$`,
+    `select setval('walked', 77)`,
+  )
+  // A node that responds too late keeps the range, and the reader then moves past it.
+  const shown = Number(await valueOf(await bench.on(2), `position_of('walked')`))
+  const next = Number(await valueOf(await bench.on(2), `nextval('walked')`))
+  assert(shown === 77 ? next === 78 : next === shown && shown > 77, `${shown}, then ${next}`)
+})
