@@ -306,9 +306,11 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.observe_emptying(oid) FROM PUBLIC;
 
+DROP FUNCTION IF EXISTS allwrite.warn_of_local_rebuild(oid[]);
+
 -- Called after a REINDEX. If a client's own command is read-only, the agent has had the indexes rebuilt on all nodes in
 -- advance (features/concurrent-indexes/rebuild.ts).
-CREATE OR REPLACE FUNCTION allwrite.warn_of_local_rebuild(indexes oid[]) RETURNS void
+CREATE OR REPLACE FUNCTION allwrite.after_reindex(indexes oid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE context text;
 BEGIN
@@ -318,7 +320,7 @@ BEGIN
   END IF;
   PERFORM allwrite.journal_rebuilds(indexes);
 END $$;
-REVOKE ALL ON FUNCTION allwrite.warn_of_local_rebuild(oid[]) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.after_reindex(oid[]) FROM PUBLIC;
 
 -- Makes the other nodes rebuild those of these indexes whose entries may have changed when this
 -- transaction rebuilt them.

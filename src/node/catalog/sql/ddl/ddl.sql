@@ -256,8 +256,8 @@ BEGIN
     IF EXISTS (SELECT FROM allwrite.range WHERE opened) THEN PERFORM allwrite.settle_sequences(true, ''); END IF;
     RETURN;
   END IF;
-  IF tag = 'REINDEX' THEN PERFORM allwrite.warn_of_local_rebuild(made); END IF;
-  -- The sql_drop trigger has journaled DROP commands, and REINDEX is local to each node.
+  IF tag = 'REINDEX' THEN PERFORM allwrite.after_reindex(made); END IF;
+  -- The sql_drop trigger has journaled DROP commands, and any other REINDEX is local to each node.
   IF tag LIKE 'DROP %' AND tag <> 'DROP OWNED' OR tag = 'REINDEX' THEN RETURN; END IF;
   IF current_setting('transaction_isolation') <> 'read committed' THEN PERFORM allwrite.reject_outdated(made); END IF;
 
