@@ -444,7 +444,7 @@ test('setval on one node applies to the others, which return no lower value afte
   assert(Number(rows[0]?.value) > 1_000_000, `drew ${rows[0]?.value}`)
 })
 
-slowTest('a table, type or function has the same OID on all nodes, or the node logs the difference', async () => {
+slowTest('a table, type or function has the same OID on all nodes', async () => {
   const statements = [
     'create schema named',
     'create table named.serial (id serial primary key, mail text unique)',
