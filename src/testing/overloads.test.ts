@@ -24,7 +24,7 @@ const signaturesAt = (...commit: string[]): string[] =>
 
 const nameOf = (signature: string): string => signature.slice(0, signature.indexOf('('))
 
-for (const commit of ['0bab007e', 'f73aaa01'])
+for (const commit of ['0bab007e', 'f73aaa01', 'eebf6355'])
   test(`no SQL function of release ${commit} has gained an overload`, { skip: needsRelease(commit) }, () => {
     const released = signaturesAt(commit)
     const names = new Set(released.map(nameOf))

@@ -28,7 +28,7 @@ END $$;
 
 CREATE OR REPLACE FUNCTION allwrite.receive_tid(allwrite.received) RETURNS tid
 LANGUAGE internal VOLATILE STRICT PARALLEL SAFE AS 'tidrecv';
-CREATE OR REPLACE FUNCTION allwrite.print(tid) RETURNS allwrite.printed
+CREATE OR REPLACE FUNCTION allwrite.print_tid(tid) RETURNS allwrite.printed
 LANGUAGE internal IMMUTABLE STRICT PARALLEL SAFE AS 'tidout';
 
 -- Returns the number that this session adds to an item, or NULL if it uses no mark.
@@ -69,7 +69,7 @@ RETURN CASE WHEN allwrite.item_shift() IS NULL THEN place
 
 -- PL/pgSQL keeps the executor state of an expression between calls, which makes it several times faster than SQL here.
 CREATE OR REPLACE FUNCTION allwrite.print_marked(place tid) RETURNS allwrite.printed
-LANGUAGE plpgsql STABLE STRICT PARALLEL SAFE AS $$ BEGIN RETURN allwrite.print(allwrite.marked(place)); END $$;
+LANGUAGE plpgsql STABLE STRICT PARALLEL SAFE AS $$ BEGIN RETURN allwrite.print_tid(allwrite.marked(place)); END $$;
 
 CREATE OR REPLACE FUNCTION allwrite.tid_out(place tid) RETURNS allwrite.printed
 LANGUAGE sql VOLATILE STRICT PARALLEL SAFE COST 1 RETURN (SELECT allwrite.print_marked(place));
