@@ -79,6 +79,8 @@ DECLARE
   cached text; is_repeated boolean; wants_all boolean; entry text[]; response json;
 BEGIN
   IF session_user = 'allwrite' OR allwrite.has_own_position(target) THEN RETURN; END IF;
+  -- Only earlier releases have stand_at(). After a downgrade, their inserts reach this function every few rows.
+  IF to_regproc('allwrite.stand_at') IS NOT NULL THEN RETURN; END IF;
   -- The setting has the statement, the time at which all sequences were read, and " oid:value in the file:value:called"
   -- for each.
   cached := coalesce(current_setting('allwrite.sequence_positions', true), '');
@@ -92,8 +94,7 @@ BEGIN
     wants_all := is_repeated AND entry IS NULL AND current_user = allwrite.session_role();
     response := allwrite.ask_nodes(concat_ws(' ', '@aboutPositions@', CASE WHEN wants_all THEN 0 ELSE target::oid END,
       is_dump::text), NULL);
-    -- After a downgrade, this function remains, but the agent does not know the request.
-    IF response ->> 'failure' <> 'unknown request' THEN
+    IF response ->> 'failure' IS NOT NULL THEN
       RAISE EXCEPTION 'could not read sequence % on all nodes', target USING ERRCODE = '58000',
         DETAIL = response ->> 'failure';
     END IF;
