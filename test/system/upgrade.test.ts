@@ -57,7 +57,7 @@ test(
       await assertNothingLost(cluster, load)
 
       const upgraded = await statusOf(cluster)
-      assert.deepEqual(upgraded.clusterVersion, { current: 5, newest: 5, held: false, waitingFor: [] })
+      assert.deepEqual(upgraded.clusterVersion, { current: 6, newest: 6, held: false, waitingFor: [] })
       await cluster.upgradeOnline(join(folder, 'bin/allwrite'))
       assert.equal((await statusOf(cluster)).pid, upgraded.pid, 'a repeated upgrade changes nothing')
     }),
@@ -108,7 +108,7 @@ slowTest('if the new release cannot start, the upgrade fails each time and the v
     const working = readFileSync(agent, 'utf8')
     writeFileSync(agent, `if (process.argv[2].includes('/n2/')) process.exit(1)\n${working}`)
     for (const _ of [1, 2]) await assert.rejects(cluster.upgradeOnline(bin), /n2 did not start/)
-    await assert.rejects(cluster.command(['cluster-version', 'raise']), /cannot rise to 5 yet/)
+    await assert.rejects(cluster.command(['cluster-version', 'raise']), /cannot rise to 6 yet/)
 
     writeFileSync(agent, working)
     await cluster.upgradeOnline(bin)
@@ -137,7 +137,7 @@ slowTest('on one machine, the version rises by itself unless it is held', { skip
   await cluster.stop()
   forgetVersion(cluster)
   await cluster.restart()
-  await until('the version has risen', () => readClusterFile(cluster).clusterVersion === 5)
+  await until('the version has risen', () => readClusterFile(cluster).clusterVersion === 6)
 
   await cluster.stop()
   forgetVersion(cluster)
@@ -150,6 +150,6 @@ slowTest('on one machine, the version rises by itself unless it is held', { skip
   assert.equal(readClusterFile(cluster).version, 2, 'the previous release can open the directory')
 
   await cluster.command(['cluster-version', 'raise'])
-  assert.deepEqual((await statusOf(cluster)).clusterVersion, { current: 5, newest: 5, held: false, waitingFor: [] })
-  assert.equal(readAgentConfig(cluster, 1).clusterVersion, 5)
+  assert.deepEqual((await statusOf(cluster)).clusterVersion, { current: 6, newest: 6, held: false, waitingFor: [] })
+  assert.equal(readAgentConfig(cluster, 1).clusterVersion, 6)
 })

@@ -32,14 +32,14 @@ const pauseMs = { inserts: 100, others: 1_500 }
 
 const attemptsMax = 20
 
-/** Runs a SERIALIZABLE transaction, and repeats it after a serialization failure. */
-const serializably = async (client: Client, work: (attempt: number) => Promise<unknown>): Promise<void> => {
+/** Runs a transaction, and repeats it after a serialization failure. */
+async function withRetries<T>(client: Client, level: string, work: (attempt: number) => Promise<T>): Promise<T> {
   for (let attempt = 1; ; attempt++) {
     try {
-      await client.query('begin isolation level serializable')
-      await work(attempt)
+      await client.query(`begin isolation level ${level}`)
+      const result = await work(attempt)
       await client.query('commit')
-      return
+      return result
     } catch (error) {
       if (fieldsOf(error).code !== '40001' || attempt === attemptsMax) throw error
       await client.query('rollback')
@@ -96,21 +96,23 @@ const operations: Record<string, (client: Client, key: number, url: string) => P
     const { rows } = await client.query('insert into outbox values ($1, pg_current_xact_id()) returning xid', [key])
     return `exists (select from outbox where key = ${key} and xid = '${rows[0].xid}')`
   },
+  /** The pool does not replay the holder of a lock after a conflict with another node's DDL (ADR 106). */
   async advisoryLock(client, key) {
-    await client.query('begin; select pg_advisory_xact_lock(53)')
-    const { rows } = await client.query('insert into turn select $1, count(*) from turn returning number', [key])
-    await client.query('commit')
+    const { rows } = await withRetries(client, 'read committed', async () => {
+      await client.query('select pg_advisory_xact_lock(53)')
+      return client.query('insert into turn select $1, count(*) from turn returning number', [key])
+    })
     // Only the lock keeps two transactions from taking the same number.
     return `array(select key from turn where number = ${rows[0].number}) = array[${key}]`
   },
   /** Another transaction outdates the first attempt's read. Version 5 then prepares it, and earlier versions fail it (ADR 95). */
   async serializable(client, key, url) {
-    await serializably(client, async (attempt) => {
+    await withRetries(client, 'serializable', async (attempt) => {
       await client.query(`select from ledger where key = -${key}`)
       if (attempt === 1)
         await withClient(url, (other) => {
           other.on('error', () => undefined) // the failing query reports it
-          return serializably(other, () => other.query(`insert into ledger values (-${key})`))
+          return withRetries(other, 'serializable', () => other.query(`insert into ledger values (-${key})`))
         })
       await client.query(`insert into ledger values (${key})`)
     })

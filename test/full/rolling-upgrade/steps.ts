@@ -170,7 +170,7 @@ export const describeRollingUpgrade = (title: string, previous: Release): void =
       await assertRunsPreviousSql(1)
       await assertHealthy()
       if (hasNewVersion)
-        await assert.rejects(machine(2).command(['cluster-version', 'raise']), /cannot rise to 5 yet\n.*: m1\./)
+        await assert.rejects(machine(2).command(['cluster-version', 'raise']), /cannot rise to 6 yet\n.*: m1\./)
       await waitForStatus(2, [previous.release, next.release, next.release], heldFor('m1'))
     })
 
@@ -194,7 +194,7 @@ export const describeRollingUpgrade = (title: string, previous: Release): void =
           opened.stderr,
           previous === unversioned
             ? /cluster\.json" has version 5/
-            : /the cluster version is 5, but this release supports versions up to 4/,
+            : /the cluster version is 6, but this release supports versions up to 5/,
         )
         await machine(3).restart()
         await assert.rejects(startCluster({ nodes: 1, joins: machine(1), bin: oldBin }), /too old to join/)
