@@ -176,7 +176,7 @@ test('a feature imports the core only through feature-api.ts, and no other featu
 /** For the core and each feature, the objects of schema allwrite that it uses although another feature defines them. */
 const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   core: {
-    'advisory-locks': 'lock_taken',
+    'advisory-locks': 'lock_held lock_taken',
     backtrack: 'keeps_past set_has_regions',
     'concurrent-indexes': 'make_unique',
     databases: 'database_command journal_access',
