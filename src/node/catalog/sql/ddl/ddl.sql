@@ -340,7 +340,7 @@ BEGIN
   END IF;
   IF tag IN ('CREATE TABLE', 'ALTER TABLE', 'CREATE TABLE AS', 'SELECT INTO', 'CREATE MATERIALIZED VIEW') AND allwrite.unreadable_column(relations) IS NOT NULL THEN
     RAISE EXCEPTION 'column % is not supported in a cluster', allwrite.unreadable_column(relations) USING ERRCODE = '0A000',
-      HINT = 'PostgreSQL does not accept input values of this type. Store them as text.';
+      HINT = 'Values of this type are not valid on other nodes. Store them as text, or use a temporary table.';
   END IF;
   -- Other nodes replay the command in a context where PostgreSQL forbids setting a role, even in a function's SET
   -- clause.
