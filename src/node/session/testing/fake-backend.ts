@@ -40,6 +40,7 @@ export type Script = (request: string, backend: FakeBackend) => Buffer | 'silenc
 const calls = [
   ['capture', 'capture'],
   ['capture_locking', 'capture'],
+  ['capture_skipping', 'capture'],
   ['count_transaction', 'count'],
   ['pg_my_temp_schema', 'temporary schema'],
 ] as const
@@ -182,7 +183,12 @@ export async function fakeSession(
   await loadParser()
   const classifier = createStatementClassifier({
     rules: statementRules,
-    catalogFacts: { ...emptyCatalogFacts, mayActOutside: () => false, mayTakeLocks: () => false },
+    catalogFacts: {
+      ...emptyCatalogFacts,
+      mayActOutside: () => false,
+      mayTakeLocks: () => false,
+      maySkipWrites: () => false,
+    },
     cacheBytesMax: 1e5,
   })
   const [backendSocket, served] = await pair()
