@@ -47,7 +47,7 @@ test('every built-in type has valid samples, and equal values compare as equal',
     plain,
     `SELECT typname FROM pg_type t WHERE typnamespace = 'pg_catalog'::regnamespace AND typtype NOT IN ('c', 'p')
        AND NOT EXISTS (SELECT FROM pg_type WHERE typarray = t.oid)
-       AND oid NOT IN (SELECT atttypid FROM pg_attribute WHERE attrelid = 't'::regclass) ORDER BY 1`,
+       AND oid NOT IN (SELECT atttypid FROM pg_attribute WHERE attrelid = 't'::regclass AND attnum > 0) ORDER BY 1`,
   )
   assert.deepEqual(missing.flat(), rejectedTypes)
   await compareContents(plain, [{ name: 'n1', client: node }])
