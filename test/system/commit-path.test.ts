@@ -236,8 +236,8 @@ test('a prepared BEGIN and COMMIT take no more round trips than simple ones', { 
 })
 
 test('BEGIN, UPDATE, COMMIT through the proxy stays within its known cost', { skip }, async (context) => {
-  // The pinned endpoint uses the same pool as the cluster endpoint, and always the origin.
-  const pooled = await connectTo(cluster.pinnedUrl)
+  await cluster.command(['write-node', originId, '--database', 'postgres'])
+  const pooled = await connectTo(cluster.url)
   context.after(() => pooled.end())
   assertWithin(context, await costOf((id) => inBlock(pooled, id)), {
     ...block,
