@@ -71,6 +71,18 @@ test('foreign tables reach one foreign server from every node; their rows are no
   assert.equal(await bench.everywhere('select count(*) from there'), '2')
   await (await bench.on(4)).query('insert into here select id + 10, v from there')
   assert.equal(await bench.everywhere('select count(*) from here'), '3')
+  // postgres_fdw identifies a row by its ctid on the foreign server, unless it can send the whole statement there.
+  const client = await bench.on(1)
+  const [{ ctid }] = (await client.query('select ctid from there where id = 2')).rows
+  const counts = []
+  for (const sql of [
+    `select from there where ctid = '${ctid}'`,
+    'update there set v = v where random() < 2',
+    `insert into there values (3, 'to delete')`,
+    'delete from there using (values (3), (4)) v (id) where there.id = v.id',
+  ])
+    counts.push((await client.query(sql)).rowCount)
+  assert.deepEqual(counts, [1, 2, 1, 1])
   await bench.setUp('create materialized view near as select * from there')
   assert.equal(await bench.everywhere('select count(*) from near'), '2')
   await bench.setUp('drop materialized view near')

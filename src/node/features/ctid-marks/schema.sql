@@ -44,9 +44,21 @@ CREATE OR REPLACE FUNCTION allwrite.shifted(place tid, shift integer) RETURNS ti
 LANGUAGE sql STABLE PARALLEL SAFE
 RETURN tidin(textout(concat(split_part(textin(tidout(place)), ',', 1), ',', allwrite.item_of(place) + shift, ')')));
 
+-- postgres_fdw prints a foreign row's ctid to update or delete that row, and to send a condition. It then has the foreign
+-- table open for writing, or has restricted search_path (set_transmission_modes).
+CREATE OR REPLACE FUNCTION allwrite.prints_for_foreign_server(path text) RETURNS boolean
+LANGUAGE plpgsql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  RETURN EXISTS (SELECT FROM pg_lock_status() l JOIN pg_foreign_table f ON f.ftrelid = l.relation
+                  WHERE l.pid = allwrite.raw_pg_backend_pid() AND (l.mode = 'RowExclusiveLock' OR path = 'pg_catalog'));
+END $$;
+
+-- The setting of postgres_fdw exists only if this backend has loaded that library.
 CREATE OR REPLACE FUNCTION allwrite.marked(place tid) RETURNS tid
 LANGUAGE sql STABLE PARALLEL SAFE
 RETURN CASE WHEN allwrite.item_shift() IS NOT NULL AND allwrite.item_of(place) BETWEEN 1 AND 291
+             AND (current_setting('postgres_fdw.application_name', true) IS NULL
+                  OR NOT allwrite.prints_for_foreign_server(current_setting('search_path')))
             THEN allwrite.shifted(place, allwrite.item_shift()) ELSE place END;
 
 CREATE OR REPLACE FUNCTION allwrite.reject_ctid(place tid) RETURNS tid
