@@ -44,8 +44,8 @@ CREATE OR REPLACE FUNCTION allwrite.shifted(place tid, shift integer) RETURNS ti
 LANGUAGE sql STABLE PARALLEL SAFE
 RETURN tidin(textout(concat(split_part(textin(tidout(place)), ',', 1), ',', allwrite.item_of(place) + shift, ')')));
 
--- postgres_fdw prints a foreign row's ctid to update or delete that row, and to send a condition. It then has the foreign
--- table open for writing, or has restricted search_path (set_transmission_modes).
+-- postgres_fdw prints a foreign row's ctid to update or delete that row, and to send a condition. It then has the
+-- foreign table open for writing, or has restricted search_path (set_transmission_modes).
 CREATE OR REPLACE FUNCTION allwrite.prints_for_foreign_server(path text) RETURNS boolean
 LANGUAGE plpgsql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
