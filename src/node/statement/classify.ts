@@ -64,7 +64,10 @@ export function classifyStatement(piece: ParsedStatement, deps: ClassifyDeps): C
   const classified = classifySource(piece, deps)
   if (classified.kind !== 'readOnly' && classified.kind !== 'write') return classified
   const statement = mayReadSettings(piece.source) ? { ...classified, asksSettings: true as const } : classified
-  const text = deps.rules.reduce((sql, { rewrite }) => rewrite?.(piece, sql, deps.catalogFacts) ?? sql, piece.source)
+  const text = deps.rules.reduce(
+    (sql, { rewrite }) => rewrite?.(piece, sql, deps.catalogFacts, deps.facts) ?? sql,
+    piece.source,
+  )
   if (text === piece.source) return statement
   if (statement.kind === 'readOnly') return { ...statement, text }
   // Statement batching uses the client's original SQL, so a rewritten statement must run alone.

@@ -307,6 +307,7 @@ export function createContextReader(
       isPlainRelation: (schema, name) => relations.isReadable(schema, name),
       isPlainTarget: (schema, name) => !around.flags.hasCodedTypes && relations.isWritable(schema, name),
       isSystemRelation: (name) => relations.isSystem(name),
+      isSequence: (schema, name) => relations.isSequence(schema, name),
       isNodeRelation: (schema, name) => relations.isOfNode(schema, name),
       isPlainType: (schema, name) => !relations.hasType(schema, name) && around.isPlainType(schema, name),
     }

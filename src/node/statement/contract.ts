@@ -37,6 +37,8 @@ export interface CatalogFacts {
   isPlainTarget(schema: string | undefined, name: string): boolean
   /** Returns true if the name may be that of a relation whose contents differ between nodes, such as a catalog or a sequence. */
   isNodeRelation?(schema: string | undefined, name: string): boolean
+  /** Returns true if the name is that of a sequence. `schema` works as in `isPlainRelation`. */
+  isSequence?(schema: string | undefined, name: string): boolean
   /** Returns true for a built-in function that provably only reads, unless it is known to mean the same on all nodes. */
   isNodeFunction?(name: string): boolean
   /** Returns true if the system catalog has a relation of this name. */

@@ -73,7 +73,8 @@ const rulesSql = `
 /**
  * Returns a query with these columns for each relation: OID, schema, name, whether it is plain to read, whether it is
  * plain to write apart from user functions (if applicable), the relations that are written with it, the name of its array
- * type, the functions and sequences of {@link NamedRelation} as JSON, `showsOid`, `folds`, `checked`, `isForeign`, `rules` and `beforeTriggers`.
+ * type, the functions and sequences of {@link NamedRelation} as JSON, `showsOid`, `folds`, `checked`, `isForeign`, `rules`,
+ * `beforeTriggers` and `isSequence`.
  *
  * Plain to read: a table, materialized view, sequence or TOAST table that is not temporary, without row security and without a foreign table
  * among its partitions or children. Also a view created by initdb, or the agent's replacement for one
@@ -156,7 +157,7 @@ export const relationsSql = (running: string, hasCodedTypes: boolean, which: Rel
       WHERE g.tgconstrrelid <> 0) AS checked,
     (c.relkind = 'f')::text AS is_foreign,
     CASE WHEN c.oid >= 16384 AND (c.relhasrules OR c.relrowsecurity) AND n.nspname NOT IN ('pg_catalog', 'allwrite') THEN (${rulesSql}) END AS rules,
-    (${beforeTriggersSql}) AS before_triggers
+    (${beforeTriggersSql}) AS before_triggers, (c.relkind = 'S')::text AS is_sequence
   FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
   LEFT JOIN edges e ON e.written = c.oid LEFT JOIN calls ON calls.relation = c.oid LEFT JOIN allocations ON allocations.relation = c.oid
   LEFT JOIN pg_catalog.pg_type t ON t.oid = c.reltype AND c.oid >= 16384 LEFT JOIN pg_catalog.pg_type a ON a.oid = t.typarray
@@ -182,6 +183,7 @@ export interface NamedRelation {
   /** The tables that the checks of its foreign keys query, in either direction. */
   readonly checked: readonly number[]
   readonly isForeign: boolean
+  readonly isSequence: boolean
   /** Its row triggers that fire before an UPDATE or DELETE. */
   readonly beforeTriggers: readonly (readonly [routine: number, isOnDelete: boolean])[]
   /** The OIDs of the objects that its rules and policies use, and whether a rule has a locking clause. */
@@ -210,6 +212,7 @@ const relationOf = ([
   isForeign,
   rules,
   beforeTriggers,
+  isSequence,
 ]: readonly (string | null)[]): NamedRelation => ({
   oid: Number(oid),
   schema: schema ?? '',
@@ -224,12 +227,16 @@ const relationOf = ([
   folds: folds === 'true',
   checked: JSON.parse(checked ?? '[]') as NamedRelation['checked'],
   isForeign: isForeign === 'true',
+  isSequence: isSequence === 'true',
   beforeTriggers: JSON.parse(beforeTriggers ?? '[]') as NamedRelation['beforeTriggers'],
   rules: rules == null ? noRules : (JSON.parse(rules) as NamedRelation['rules']),
 })
 
 const isOfNode = ({ oid, schema, writable, showsOid }: NamedRelation): boolean =>
   oid < 16_384 || writable === undefined || schema === 'pg_catalog' || schema === 'allwrite' || showsOid
+
+const areSequences = (relations: readonly NamedRelation[]): boolean =>
+  relations.length > 0 && relations.every(({ isSequence }) => isSequence)
 
 /** Returns true if one of the relations or of their children folds. `also` has more tables, which errs on the safe side. */
 function anyFolds(oids: readonly number[], byOid: ReadonlyMap<number, NamedRelation>): boolean {
@@ -356,6 +363,7 @@ export function createNamedRelations() {
     named: (name: string): readonly NamedRelation[] => bearersOf(undefined, name),
     withOid: (oid: number): NamedRelation | undefined => byOid.get(oid),
     isOfNode: (schema: string | undefined, name: string): boolean => bearersOf(schema, name).some(isOfNode),
+    isSequence: (schema: string | undefined, name: string): boolean => areSequences(bearersOf(schema, name)),
     isSystem: (name: string): boolean => bearersOf('pg_catalog', name).length > 0,
     /** Returns true if the name is a relation's row type or its array type. */
     hasType: (schema: string | undefined, name: string): boolean =>

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { ClassifiedStatement, CatalogFacts, LockScope } from './contract.ts'
+import type { ClassifiedStatement, CatalogFacts, SessionFacts, LockScope } from './contract.ts'
 import type { ParsedStatement } from '../parser/parser.ts'
 
 export interface StatementRule {
@@ -22,7 +22,12 @@ export interface StatementRule {
    * Returns the SQL to run instead of a query or write, or undefined to keep it.
    * @param sql the statement after the rewrites of earlier rules
    */
-  readonly rewrite?: (piece: ParsedStatement, sql: string, catalogFacts: CatalogFacts) => string | undefined
+  readonly rewrite?: (
+    piece: ParsedStatement,
+    sql: string,
+    catalogFacts: CatalogFacts,
+    session?: SessionFacts,
+  ) => string | undefined
   /** If a built-in function does nothing but acquire or release a lock, returns how long such a lock lasts. */
   readonly lockScopeOf?: (functionName: string) => LockScope | undefined
   /** Returns true if the statement only acquires locks. */

@@ -30,6 +30,7 @@ export const createCatalogFacts = (
     ...summary,
     isPlainRelation: (schema, name) => lookUp('isPlainRelation', schema, name),
     isPlainTarget: (schema, name) => lookUp('isPlainTarget', schema, name),
+    isSequence: (schema, name) => lookUp('isSequence', schema, name),
     isNodeRelation: (schema, name) => lookUp('isNodeRelation', schema, name),
     isNodeFunction: (name) => lookUp('isNodeFunction', name),
     isPlainType: (schema, name) => lookUp('isPlainType', schema, name),

@@ -11,7 +11,6 @@ import {
   some,
   text,
   tokens,
-  type CatalogFacts,
   type StatementRule,
   type Token,
   type Tree,
@@ -19,22 +18,15 @@ import {
 
 const queryTypes = /^(?:Select|Insert|Update|Delete|Merge|DeclareCursor|Copy|Prepare)Stmt$/
 
-const systemSchemas = ['pg_catalog', 'information_schema', 'pg_toast', 'allwrite']
-
-/** Among a user's relations, only sequences differ between nodes and cannot be written. */
-const isSequence = (facts: CatalogFacts, schema: string | undefined, name: string): boolean =>
-  facts.isNodeRelation?.(schema, name) === true &&
-  !systemSchemas.some((system) => (schema ?? system) === system && facts.isNodeRelation?.(system, name)) &&
-  facts.isPlainRelation(schema, name) &&
-  !facts.isPlainTarget(schema, name)
+type IsSequence = (schema: string | undefined, name: string) => boolean
 
 /** Returns the sequences in FROM clauses. The target of a statement is not wrapped in a RangeVar node. */
-function findSequences(statement: unknown, facts: CatalogFacts): Tree[] {
+function findSequences(statement: unknown, isSequence: IsSequence): Tree[] {
   const found: Tree[] = []
   const queries = new Set<unknown>()
   some(statement, ({ RangeVar: relation, ctename }) => {
     queries.add(ctename)
-    if (isTree(relation) && isSequence(facts, text(relation['schemaname']), text(relation['relname']) ?? ''))
+    if (isTree(relation) && isSequence(text(relation['schemaname']), text(relation['relname']) ?? ''))
       found.push(relation)
     return false
   })
@@ -59,11 +51,14 @@ function replaceSequence(sql: string, all: readonly Token[], { location, alias }
 }
 
 export const sequenceReads: StatementRule = {
-  rewrite(piece, sql, facts) {
-    if (!queryTypes.test(piece.type) || findSequences(piece.node, facts).length === 0) return undefined
+  rewrite(piece, sql, facts, session) {
+    // A temporary table may shadow an unqualified name.
+    const isSequence: IsSequence = (schema, name) =>
+      (schema !== undefined || session?.temporaryObjects !== true) && facts.isSequence?.(schema, name) === true
+    if (!queryTypes.test(piece.type) || findSequences(piece.node, isSequence).length === 0) return undefined
     // These locations are relative to the statement, after any earlier rewrite.
     const parsed = parse(sql)
-    const sequences = findSequences(parsed.kind === 'statements' ? parsed.pieces[0]?.node : undefined, facts)
+    const sequences = findSequences(parsed.kind === 'statements' ? parsed.pieces[0]?.node : undefined, isSequence)
     const all = tokens(sql)
     return sequences
       .toSorted((a, b) => Number(b['location']) - Number(a['location']))
