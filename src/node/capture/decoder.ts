@@ -112,6 +112,10 @@ export const isNotificationTable = (relation: Relation): boolean =>
 export const isMessageTable = (relation: Relation): boolean =>
   relation.schema === 'allwrite' && relation.name === 'message'
 
+/** The table that counts the transactions of pooled connections (catalog/sql/session/outcome.sql). */
+export const isConnectionTable = (relation: Relation): boolean =>
+  relation.schema === 'allwrite' && relation.name === 'connection'
+
 /** Whether this is the table whose rows announce the files of a large COPY (features/bulk-loads/schema.sql). */
 export const isLoadTable = (relation: Relation): boolean =>
   relation.schema === 'allwrite' && relation.name === 'bulk_load'

@@ -32,6 +32,8 @@ export interface Footprint {
 
 /** The effect of DDL that may change how any row of the database is encoded or identified. */
 export const onWriters = (database: number): string => `writers ${database}`
+/** The effect of a command that may remove the database. */
+export const onDatabase = (database: number): string => `database-id ${database}`
 /** The effect of renaming a partitioned table. It changes the keys of its partitions without locking them. */
 export const onPartitionKeys = (database: number): string => `partition-keys ${database}`
 /** The effect of creating a large object, which is no DDL. */
@@ -130,7 +132,7 @@ export class FootprintBuilder {
     this.#effect('role-used', words)
     this.#createsDatabase ||= kind === 'create'
     if (kind === 'create') this.#effect('all-ddl', [column('template')])
-    else if (kind !== 'open') this.#effects.add(onWriters(Number(target)))
+    else if (kind !== 'open') this.#effects.add(onWriters(Number(target))).add(onDatabase(Number(target)))
   }
 
   /** Adds a row that other nodes apply as this role. */

@@ -25,6 +25,7 @@ import type { FrameReader } from './change-log.ts'
 import { addDependencyKeys, holdsLocks, type Dependencies } from './dependencies.ts'
 import {
   isConcurrentTable,
+  isConnectionTable,
   isDatabaseTable,
   isLargeObjectTable,
   isLoadTable,
@@ -93,6 +94,8 @@ export interface Writeset {
    * chunks hold the same bytes as `changes`.
    */
   readonly slowDdl?: ChunkedChanges
+  /** True if its only rows count a pooled connection's transaction, as after setval(). No schema change affects them. */
+  readonly isCountOnly?: boolean
   /** Whether the writeset contains notifications. */
   readonly notifies?: boolean
   /** Whether tables were truncated. Set only for a chunked writeset. */
@@ -213,6 +216,7 @@ class Translator implements FrameReader {
   /** Whether the record has schema changes other than journaled statements. */
   #beyondStatements = false
   #writesUserTables = false
+  #counts = false
   /** Whether the replay of a statement scans a large table. */
   #scans = false
   /** Whether a statement must be replayed exactly at the record's position. */
@@ -222,7 +226,7 @@ class Translator implements FrameReader {
   #runs = 0
   #lastRelation: Relation | undefined
   #lastKind: RowChange['kind'] | undefined
-  /** Whether the record contains anything that can conflict. */
+  /** Whether the record contains anything that can conflict, apart from transaction counts. */
   #keyed = false
   /** Indexed by the relation's number in the record. */
   readonly #narrowed: (NarrowedRelation | undefined)[] = []
@@ -304,10 +308,14 @@ class Translator implements FrameReader {
     const { keys, dependencies } = this.#options
     if (this.#writesUserTables && this.#renamesUnknown) keys.everyTable()
     if (this.#placed > 0 && !this.#beyondStatements) keys.setConflictScope(this.#scope)
-    if (!this.empty && !this.#keyed && !holdsLocks(dependencies) && dependencies.reads.length === 0)
+    if (!this.empty && !this.#keyed && !this.#counts && !holdsLocks(dependencies) && dependencies.reads.length === 0)
       return new Uint8Array(0)
     addDependencyKeys(dependencies, keys)
     return keys.pack()
+  }
+
+  get isCountOnly(): boolean {
+    return this.#counts && !this.#keyed
   }
 
   #ensureFootprint(): FootprintBuilder | undefined {
@@ -366,7 +374,8 @@ class Translator implements FrameReader {
     if (replaced.size > 0 && at < (replaced.get(this.#relationIds[local] ?? 0) ?? 0)) return
     const change = parseRowChange(message)
     this.#identifiers(local, relation, change, at)
-    this.#keyed = true
+    if (isConnectionTable(relation)) this.#counts = true
+    else this.#keyed = true
     this.empty = false
     if (isConcurrentTable(relation)) this.schemaChange = this.#beyondStatements = true
     if (isDatabaseTable(relation)) this.#databaseCommand(relation, change)
@@ -563,6 +572,7 @@ const buildInline = (
     keys: translator.pack(),
     schemaChange: translator.schemaChange,
     notifies: translator.notifies,
+    isCountOnly: translator.isCountOnly,
     footprint: translator.footprint,
     empty: translator.empty,
   }

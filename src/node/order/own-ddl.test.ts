@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { firstDatabase, position } from '../../core/ids.ts'
-import { onPartitionKeys, onWriters, type Footprint } from '../capture/footprint.ts'
+import { onDatabase, onPartitionKeys, onWriters, type Footprint } from '../capture/footprint.ts'
 import { OwnDdl } from './own-ddl.ts'
 
 const having = (...effects: string[]): Footprint => ({ effects: new Set(effects), hazards: new Map() })
@@ -26,6 +26,15 @@ test('row changes depend on DDL that may change their encoding or their keys', (
   ddl.add(position(5), having(onWriters(firstDatabase)))
   ddl.add(position(7), having(onPartitionKeys(firstDatabase)))
   assert.deepEqual([passes(ddl, 4, undefined, 7), passes(ddl, 5), passes(ddl, 5, undefined, 7)], [false, false, true])
+})
+
+test('a transaction count depends only on commands that may remove its database', () => {
+  const ddl = new OwnDdl()
+  const keeps = (early: number): boolean => ddl.keepsDatabase(firstDatabase, position(early))
+  ddl.add(position(5), having(onWriters(firstDatabase)))
+  assert.equal(keeps(4), true)
+  ddl.add(position(6), having(onDatabase(firstDatabase)))
+  assert.deepEqual([keeps(5), keeps(6)], [false, true])
 })
 
 test('no record is independent of DDL whose effects are unknown or forgotten', () => {

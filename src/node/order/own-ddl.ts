@@ -6,7 +6,7 @@
  */
 import type { DatabaseId, Position } from '../../core/ids.ts'
 import type { WritesetRecord } from '../../core/writeset.ts'
-import { onOwner, onPartitionKeys, onWriters, type Footprint } from '../capture/footprint.ts'
+import { onDatabase, onOwner, onPartitionKeys, onWriters, type Footprint } from '../capture/footprint.ts'
 import { databasesMax } from '../util/limits.ts'
 
 /** The number of effects that are remembered. They take about 25 MB. */
@@ -87,6 +87,11 @@ export class OwnDdl {
     if (footprint === undefined) return !schemaChange
     for (const [hazard, lsn] of footprint.hazards) if (this.#isUnseen(hazard, early, lsn)) return false
     return this.#creations.filter((position) => position > early).length < (footprint.freeDatabases ?? Infinity)
+  }
+
+  /** Returns true if no command since `early` may have removed the database. */
+  keepsDatabase(database: DatabaseId, early: Position): boolean {
+    return this.#forgotten <= early && !this.#isUnseen(onDatabase(database), early)
   }
 
   #isUnseen(effect: string, position: Position, lsn = 0): boolean {

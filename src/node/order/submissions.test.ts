@@ -60,7 +60,7 @@ const setUp = (locks?: string, requestSpeculativeApply?: SubmissionsOptions['req
     everyone: new Set(),
     exempt: (record) => record,
     node: nodeId(1),
-    ownDdl: { isIndependent: () => true, mayMissObjects: () => false },
+    ownDdl: { isIndependent: () => true, keepsDatabase: () => true, mayMissObjects: () => false },
     remoteCommands: { isIndependent: () => true, undecided: () => undefined },
     serializable: {
       whileReading: (probe) => probe(),

@@ -73,7 +73,7 @@ export interface SubmissionsOptions {
   readonly everyone: Set<Participant>
   readonly renew: Certifier['renew']
   readonly exempt: Certifier['exempt']
-  readonly ownDdl: Pick<OwnDdl, 'isIndependent' | 'mayMissObjects'>
+  readonly ownDdl: Pick<OwnDdl, 'isIndependent' | 'keepsDatabase' | 'mayMissObjects'>
   readonly remoteCommands: Pick<RemoteCommands, 'isIndependent' | 'undecided'>
   readonly applied: () => Position
   /** Passes on the entries after the returned position, until `stop` is called. */
@@ -250,7 +250,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
   const exempt = (
     record: WritesetRecord,
     { user }: Submission,
-    { writeset: { keys }, late }: Admitted,
+    { writeset: { keys, isCountOnly }, late }: Admitted,
     { isSchemaStable, footprint }: Underway,
     verdict: Verdict,
   ): WritesetRecord =>
@@ -260,7 +260,9 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
           includesReads: verdict !== 'unknown',
           includesDdl:
             isSchemaStable === true &&
-            options.ownDdl.isIndependent(record, options.database ?? firstDatabase, footprint),
+            (isCountOnly === true
+              ? options.ownDdl.keepsDatabase(options.database ?? firstDatabase, record.early)
+              : options.ownDdl.isIndependent(record, options.database ?? firstDatabase, footprint)),
           includesTracked:
             isSchemaStable === true &&
             footprint !== undefined &&
