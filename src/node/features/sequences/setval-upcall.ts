@@ -26,9 +26,9 @@ import type { RangeSwitches } from './range-switches.ts'
 /** The first word of a setval() upcall. */
 export const setvalUpcall = 'setval'
 
-/** How many times the range is changed while uncommitted DDL has locked its row, and the pause between the attempts. */
-const attemptsMax = 20
-const retryMs = 100
+/** While uncommitted DDL has locked the range's row, the pause between attempts grows by this step, up to the maximum. */
+const retryStepMs = 200
+const retryMsMax = 1_000
 const lockNotAvailable = '55P03'
 
 const nameSql = 'SELECT name FROM allwrite.range WHERE sequence = $1'
@@ -38,6 +38,8 @@ const rangeSql = `SELECT g.runs, g.high::text, q.increment::text, ($3::int8 BETW
 const restartSql = 'SELECT allwrite.restart_range($1, $2, $3, $4, $5, $6)::text AS covers'
 const otherUsersSql = 'SELECT WHERE allwrite.has_other_users($1, $2)'
 const hasLeftSql = 'SELECT WHERE allwrite.raw_pg_try_advisory_xact_lock_shared($1::int8)'
+const blocksOthersSql = `SELECT FROM pg_lock_status() l
+  WHERE NOT l.granted AND $1::int = ANY (allwrite.raw_pg_blocking_pids(l.pid)) LIMIT 1`
 
 export interface SetvalOptions {
   /** Opens the connection on the first upcall. */
@@ -103,17 +105,21 @@ const prepare = async (options: SetvalOptions, call: Call): Promise<void> => {
   })
 }
 
+/** Waits for DDL as long as the caller does. If the caller blocks another backend, it may be in a deadlock that the server cannot see. */
 const handle = async (options: SetvalOptions, call: Call): Promise<void> => {
-  for (let attempt = 1; ; attempt++) {
+  const { query } = options
+  for (let pauseMs = retryStepMs; ; pauseMs = Math.min(retryMsMax, pauseMs + retryStepMs)) {
     try {
       return await options.leaser.exclusively(call.name, () => {
         options.setting.add(call.name)
         return prepare(options, call).finally(() => options.setting.delete(call.name))
       })
     } catch (error) {
-      if ((error as { code?: unknown }).code !== lockNotAvailable || attempt >= attemptsMax) throw error
+      if ((error as { code?: unknown }).code !== lockNotAvailable) throw error
+      if (pauseMs === retryMsMax && (await query(blocksOthersSql, [call.pid])).length > 0) throw error
     }
-    await delay(retryMs)
+    await delay(pauseMs)
+    if ((await query(hasLeftSql, [call.key], 'setval_left')).length > 0) return
   }
 }
 

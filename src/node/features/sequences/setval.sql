@@ -81,11 +81,15 @@ END $$;
 -- Gives a sequence a new file and its declared bounds until this transaction ends. No event trigger of a user fires.
 CREATE OR REPLACE FUNCTION allwrite.restart_in_transaction(target regclass) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET session_replication_role = replica AS $$
+-- After DDL, a catalog change outside a command counts as a direct write (catalog-writes.sql).
+DECLARE follows_ddl boolean := allwrite.last_checkpoint() >= 0;
 BEGIN
+  IF follows_ddl THEN PERFORM allwrite.enter_command(NULL); END IF;
   UPDATE pg_sequence_here p SET seqmin = q.user_min, seqmax = q.user_max, seqcycle = q.cycle
     FROM allwrite.range g JOIN allwrite.sequence q USING (name) WHERE g.sequence = target AND p.seqrelid = target;
   EXECUTE format('ALTER SEQUENCE %s RESTART', target);
   PERFORM allwrite.truncate_restarted();
+  IF follows_ddl THEN PERFORM allwrite.leave_command(); END IF;
 END $$;
 
 CREATE OR REPLACE FUNCTION allwrite.set_with_agent(target regclass, current bigint, value bigint, called boolean)
