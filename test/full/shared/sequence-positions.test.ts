@@ -113,6 +113,7 @@ test('setval() commits after any change of the sequence in the same transaction'
     for (const [ddl, name, target] of [
       ['alter sequence widened_id_seq as bigint', 'widened_id_seq', 3_000_000_000],
       ['alter sequence widened_id_seq owned by widened.id', 'widened_id_seq', 5],
+      ['create table swapped (like widened); alter sequence widened_id_seq owned by swapped.id', 'widened_id_seq', 3],
       ['alter table widened alter n type bigint', 'widened_n_seq', 3_000_000_000],
       ['alter table widened alter note type varchar', 'widened_n_seq', 7],
     ] as const) {
@@ -194,6 +195,7 @@ async function readEverywhere(name: string): Promise<string[]> {
     `select max(last_value) filter (where sequencename = '${name}') from pg_sequences`,
     `pg_sequence_last_value('${name}')`,
     `select ${name}.last_value from ${name} where is_called`,
+    `select public.${name}.last_value from public.${name} where is_called and tableoid = '${name}'::regclass`,
     `select last_value from (table public.${name}) s where is_called`,
     `select last_value from pg_get_sequence_data('${name}') where is_called`,
   ]

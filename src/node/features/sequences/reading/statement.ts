@@ -6,6 +6,7 @@
 import { quoteLiteral } from '../../../../core/quote.ts'
 import {
   isTree,
+  names,
   parse,
   replaceBytes,
   some,
@@ -17,6 +18,20 @@ import {
 } from '../../../feature-api.ts'
 
 const queryTypes = /^(?:Select|Insert|Update|Delete|Merge|DeclareCursor|Copy|Prepare)Stmt$/
+
+const systemColumns = ['tableoid', 'ctid', 'xmin', 'xmax', 'cmin', 'cmax']
+
+interface Column {
+  readonly path: readonly string[]
+  readonly location: unknown
+}
+
+/** Replaces a range of bytes. */
+interface Edit {
+  readonly start: number
+  readonly end: number
+  readonly text: string
+}
 
 type IsSequence = (schema: string | undefined, name: string) => boolean
 
@@ -33,7 +48,21 @@ function findSequences(statement: unknown, isSequence: IsSequence): Tree[] {
   return found.filter(({ schemaname, relname }) => schemaname !== undefined || !queries.has(relname))
 }
 
-function replaceSequence(sql: string, all: readonly Token[], { location, alias }: Tree): string {
+function findColumns(statement: unknown): Column[] {
+  const found: Column[] = []
+  some(statement, ({ ColumnRef: column }) => {
+    if (isTree(column)) found.push({ path: names(column['fields']), location: column['location'] })
+    return false
+  })
+  return found
+}
+
+function removeSchema(all: readonly Token[], { path, location }: Column): Edit {
+  const at = all.findIndex(({ start }) => start === location)
+  return { start: Number(location), end: all[at + 2 * (path.length - 2)]?.start ?? Number(location), text: '' }
+}
+
+function replaceSequence(all: readonly Token[], { location, alias }: Tree, extra: readonly string[]): Edit {
   const at = all.findIndex(({ start }) => start === location)
   let end = at + 1
   while (all[end]?.text === '.') end += 2
@@ -44,10 +73,10 @@ function replaceSequence(sql: string, all: readonly Token[], { location, alias }
   const first = keyword(only - 1, 'table') ? only - 1 : only
   // Selecting from the sequence itself checks the privileges.
   const subquery =
-    `(SELECT p.last_value, s.log_cnt, p.is_called FROM ONLY ${name} s,` +
+    `(SELECT p.last_value, s.log_cnt, p.is_called${extra.map((column) => `, s.${column}`).join('')} FROM ONLY ${name} s,` +
     ` allwrite.cluster_position(${quoteLiteral(name)}, s.last_value, s.is_called) p)`
   const replacement = `${first < only ? 'SELECT * FROM' : ''} ${subquery} ${alias === undefined ? parts.at(-1)?.text : ''}`
-  return replaceBytes(sql, all[first]?.start ?? 0, parts.at(-1)?.end ?? 0, replacement)
+  return { start: all[first]?.start ?? 0, end: parts.at(-1)?.end ?? 0, text: replacement }
 }
 
 export const sequenceReads: StatementRule = {
@@ -58,10 +87,20 @@ export const sequenceReads: StatementRule = {
     if (!queryTypes.test(piece.type) || findSequences(piece.node, isSequence).length === 0) return undefined
     // These locations are relative to the statement, after any earlier rewrite.
     const parsed = parse(sql)
-    const sequences = findSequences(parsed.kind === 'statements' ? parsed.pieces[0]?.node : undefined, isSequence)
+    const statement = parsed.kind === 'statements' ? parsed.pieces[0]?.node : undefined
+    const sequences = findSequences(statement, isSequence)
+    const columns = findColumns(statement)
     const all = tokens(sql)
-    return sequences
-      .toSorted((a, b) => Number(b['location']) - Number(a['location']))
-      .reduce((rewritten, relation) => replaceSequence(rewritten, all, relation), sql)
+    // A subquery cannot hide a column from `*`, which has no name here.
+    const used = new Set(columns.map(({ path }) => path.at(-1)))
+    const extra = used.has('') ? [] : systemColumns.filter((column) => used.has(column))
+    // A subquery has no schema.
+    const qualified = columns.filter(({ path }) => path.length > 2 && isSequence(path.at(-3), path.at(-2) ?? ''))
+    return [
+      ...sequences.map((relation) => replaceSequence(all, relation, extra)),
+      ...qualified.map((column) => removeSchema(all, column)),
+    ]
+      .toSorted((a, b) => b.start - a.start)
+      .reduce((rewritten, edit) => replaceBytes(rewritten, edit.start, edit.end, edit.text), sql)
   },
 }
