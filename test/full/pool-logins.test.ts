@@ -219,18 +219,14 @@ test('terminating the listed sessions of a role also ends its clients that have 
   await clients[0]!.query('select')
   await move()
   const listed = `from allwrite.activity where usename = 'frozen'`
-  await until('the new write node lists the role', () =>
-    value(admin, `select bool_and(node = 'n${writeNode}') ${listed}`),
-  )
-  // A backend is listed while it is still logging in. Terminating it then only fails that attempt of the pool.
+  // Without a pause, the termination often hits a backend that is still logging in.
   await until(
-    'both clients have ended',
-    async () => {
-      await admin.query(`select pg_terminate_backend(pid) ${listed}`)
-      return codes.length === 2
-    },
-    { everyMs: 1_000 },
+    'the new write node lists the role',
+    () => value(admin, `select bool_and(node = 'n${writeNode}') is true ${listed}`),
+    { everyMs: 0 },
   )
+  await admin.query(`select pg_terminate_backend(pid) ${listed}`)
+  await until('both clients have ended', () => codes.length === 2)
   assert.deepEqual(codes, ['57P01', '57P01'])
 })
 
