@@ -33,7 +33,7 @@ const goBackIn = async (database: Database, server: RunningNode['server'], to: P
     const answers = upcalls({
       pid,
       end: nothing,
-      isMoving: () => false,
+      connection: undefined,
       touched: nothing,
       admitExternalCall: () => Promise.resolve(undefined),
       handleCommitStep: () => Promise.resolve(false),

@@ -63,6 +63,8 @@ export type WriteNodeMove = Readonly<v.InferOutput<typeof moveSchema>>
 
 /** How long new transactions wait for those on the previous write node, in ms (ADR 97). */
 export const handoverMsMax = 3_000
+/** How long an unresponsive node, or a pool that is moving a session, keeps advisory locks, in ms. */
+export const lockLeaseMs = 12_000
 /** How long a pool may take to move one session's state to another node, in ms. */
 export const sessionMoveMsMax = 30_000
 

@@ -255,8 +255,8 @@ export interface UpcallSource {
   readonly pid: number
   /** Ends the session. */
   readonly end: () => void
-  /** Returns true while a pool is moving the session to another node. */
-  readonly isMoving: () => boolean
+  /** The ID of a pool's connection whose commits are counted (ADR 29). */
+  readonly connection: string | undefined
   /** Reports a change to session state that matters to a pool. Only `handleNotice` may call it. */
   readonly touched: () => void
   /** Records a call to an external service, or resolves to the error that forbids it (session/transaction/external-calls.ts). */

@@ -20,6 +20,7 @@ import { iam } from './features/iam/index.ts'
 import { largeObjects } from './features/large-objects/index.ts'
 import { largeTransactions } from './features/large-transactions/index.ts'
 import { logicalMessages } from './features/logical-messages/index.ts'
+import { missedNotifications } from './features/missed-notifications/index.ts'
 import { pidRegistry } from './features/pid-registry/index.ts'
 import { maintenance } from './features/maintenance/index.ts'
 import { replicaRole } from './features/replica-role/index.ts'
@@ -38,6 +39,7 @@ export const features: readonly Feature[] = [
   advisoryLocks,
   pidRegistry,
   activity,
+  missedNotifications,
   transactionIds,
   exportedSnapshots,
   tableLocks,

@@ -1,6 +1,5 @@
 /** Advisory locks are cluster-wide and behave as they do on a single PostgreSQL server (ADR 49). */
 import assert from 'node:assert/strict'
-import { once } from 'node:events'
 import { after, before, test } from 'node:test'
 import type { Client } from 'pg'
 import { connectTo } from '#testing/cluster-client.ts'
@@ -242,12 +241,11 @@ test('kill -9 of an agent releases the advisory locks of its sessions', { skip: 
 })
 
 test(
-  'a failover ends a pooled session only if its open transaction holds a session-level lock',
+  'a failover fails a transaction that has acquired a session-level lock, and its session keeps the lock',
   { skip: needsCluster },
   async () => {
     await cluster.command(['write-node', 'n4'])
     const [holder, other] = [await connectTo(cluster.url), await connectTo(cluster.url)]
-    const ended = once(holder, 'error')
     for (const client of [holder, other])
       await until('it writes on n4', async () => {
         await client.query('begin')
@@ -258,9 +256,12 @@ test(
     await holder.query('begin; do $$ begin perform pg_advisory_lock(10); end $$')
     await other.query('begin; do $$ begin perform pg_advisory_lock(11), pg_advisory_unlock(11); end $$')
     await cluster.command(['kill', 'n4'])
-    assert.equal(fieldsOf((await ended)[0]).code, '57P01')
     assert.equal((await other.query('commit')).command, 'COMMIT')
-    await other.end()
+    assert.equal(await outcomeOf(holder.query('commit')), '40001')
+    assert.equal(await valueOf(other, 'select pg_try_advisory_lock(10)'), false)
+    assert.equal(await valueOf(holder, 'select pg_advisory_unlock(10)'), true)
+    assert.equal(await valueOf(other, 'select pg_try_advisory_lock(10)'), true)
+    await Promise.all([holder.end(), other.end()])
     await cluster.command(['start', 'n4'])
     await waitForAllServing(cluster)
   },

@@ -37,6 +37,12 @@ const waiters = (client: Client, count: number) =>
   until('sessions wait', () => value(client, `select count(distinct pid) = ${count} from pg_locks where not granted`))
 
 /** Repeats each step for as long as `during` runs. */
+async function signalAgent(node: number, name: NodeJS.Signals): Promise<void> {
+  const pid = (await cluster.status()).find(({ id }) => id === `n${node}`)?.agentPid
+  assert(pid != null)
+  process.kill(pid, name)
+}
+
 async function repeating(steps: readonly (() => Promise<unknown>)[], during: () => Promise<unknown>): Promise<void> {
   const run = { isOver: false }
   const loops = steps.map(async (step) => {
@@ -167,6 +173,23 @@ slowTest('a session keeps that state through a restart', { skip }, () =>
   }),
 )
 
+test('a session keeps that state through a crash', { skip }, () =>
+  assertKeepsState(async (client) => {
+    await signalAgent(await nodeOf(client), 'SIGKILL')
+    await until('its node is down', async () => (await cluster.status()).some(({ state }) => state !== 'serving'))
+    await waitForAllServing(cluster)
+  }),
+)
+
+slowTest('a session keeps that state through a hang', { skip }, () =>
+  assertKeepsState(async (client) => {
+    const node = await nodeOf(client)
+    await signalAgent(node, 'SIGSTOP')
+    await until('it has left', async () => (await nodeOf(client)) !== node).finally(() => signalAgent(node, 'SIGCONT'))
+    await waitForAllServing(cluster)
+  }),
+)
+
 slowTest('a command names the sessions that cannot move, and waits for them or ends them', { skip }, async () => {
   const [observer, owner, report] = [await open(), await open(), await open()]
   const node = await nodeOf(observer)
@@ -268,10 +291,12 @@ slowTest('an idle timeout spares the clients that hold a lock or listen', { skip
   for (const client of spared) assert.equal(await value(client, 'select 1'), 1)
 })
 
-slowTest('a client cannot pass its lock to another node by itself', { skip }, async () => {
-  const client = await open()
-  await client.query('select pg_advisory_lock(5)')
-  assert.equal(await outcomeOf(client.query(`select allwrite.transfer_lock('offer', 1, 5, false, 2)`)), '55P03')
+slowTest('a client cannot take over the lock of another session', { skip }, async () => {
+  const [holder, thief] = [await open(), await open()]
+  await holder.query('select pg_advisory_lock_shared(5)')
+  await thief.query(`select allwrite.park_locks('guess=1:5:t = ,,')`)
+  assert.equal(await outcomeOf(thief.query(`select allwrite.resume_locks('guess', '{1:5:t}', '{1}')`)), '55P03')
+  assert.equal(await value(thief, 'select pg_try_advisory_lock(5)'), false)
 })
 
 slowTest('the status lists no write node for a dropped database', { skip }, async () => {

@@ -96,10 +96,9 @@ export class Connections {
     const restriction = request.reader ? readerRestriction : fence
     const member = this.#handover.enter(request, control, status)
     const { afterCommit, ...region } = this.#regionServices(request, member)
-    const { isMoving } = member
     const session = replication
       ? undefined
-      : createSessionService({ ...entered, request, control, status, restriction, isMoving, afterCommit })
+      : createSessionService({ ...entered, request, control, status, restriction, afterCommit })
     const client: SessionClient = {
       status,
       describe: () => control.call('describe', session && nodeApi.commitWaitOf(session.participant)),

@@ -37,7 +37,6 @@ export interface HandoverOptions {
 export interface HandoverMember {
   readonly claimWriteNode: (signal: AbortSignal) => Promise<boolean>
   readonly setPins: (pins: Pins) => void
-  readonly isMoving: () => boolean
   readonly hasClaimed: () => boolean
   readonly leave: () => void
 }
@@ -120,7 +119,6 @@ export class WriteNodeHandover {
     return {
       claimWriteNode: (signal) => this.#claim(connection, signal),
       setPins: (pins) => void (connection.pins = pins),
-      isMoving: () => connection.pins.mobility === 'moving',
       hasClaimed: () => connection.hasClaimed,
       leave: () => {
         const { database } = request

@@ -24,7 +24,6 @@ export interface SessionServiceOptions extends EnteredDatabase {
   readonly request: SessionRequest
   readonly control: Remote<SessionControl>
   readonly status: SharedStatus
-  readonly isMoving: () => boolean
   /** Returns a promise if the acknowledgement of a commit must wait. */
   readonly afterCommit: (position: Position) => Promise<void> | undefined
   /** The restriction imposed by the endpoint through which the session connected. */
@@ -73,7 +72,7 @@ export const createSessionService = (
   const upcalls = services.upcalls({
     pid,
     end: () => control.notify('command', 'end'),
-    isMoving: options.isMoving,
+    connection: request.pooled || undefined,
     touched: () => void (hasTouched = true),
     handleCommitStep: (words) => control.call('handleCommitStep', upcall, words),
     admitExternalCall: (call, repeatable) => control.call('admitExternalCall', upcall, call, repeatable),

@@ -43,8 +43,8 @@ export interface LeaseKind {
   readonly table: string
   /** Selects `node` and `heartbeat` for each lease that a node other than $1 holds. A node may hold several. */
   readonly holdersSql: string
-  /** The number of consecutive polls without a new heartbeat after which a lease expires. */
-  readonly missedMax: number
+  /** Returns the number of consecutive polls without a new heartbeat after which a holder's lease expires. */
+  readonly missedMax: (node: number) => number
   /** Deletes a node's lease, unless its heartbeat has changed. */
   readonly expire: (run: RunInTransaction, node: number, heartbeat: string) => Promise<unknown>
 }
@@ -88,7 +88,7 @@ export const watchLeases = (
       const [node, heartbeat] = [Number(row['node']), row['heartbeat'] ?? '0']
       const polls = (before.get(`${node} ${heartbeat}`) ?? -1) + 1
       missed.set(`${node} ${heartbeat}`, polls)
-      if (polls >= kind.missedMax) await expire(node, heartbeat)
+      if (polls >= kind.missedMax(node)) await expire(node, heartbeat)
     }
   }
   const isNeeded = (): boolean => changed || missed.size > 0

@@ -40,9 +40,13 @@ export interface UpcallResponder {
   /** Signals that the response will take a while. The backend then blocks on a lock instead of polling. */
   deferResponse(): void
   answer(granted: boolean): void
+  /** Holds one more lock until {@link release}, which the backend can test later. It precedes a later answer. Never rejects. */
+  raise(flag: string): Promise<unknown>
   /** Releases the response lock, because the backend has read the response or no longer needs it. */
   release(): void
 }
+
+const holdSql = 'SELECT allwrite.raw_pg_advisory_lock($1::int8)::text'
 
 /**
  * Creates the responder for one upcall.
@@ -55,12 +59,13 @@ export const createUpcallResponder = (
 ): UpcallResponder => {
   let held: string | undefined
   let answered = false
+  let raised: { readonly flag: string; readonly done: Promise<unknown> } | undefined
   const hold = (key: string): void => {
     const before = held
     held = key
     const sql =
       before === undefined
-        ? 'SELECT allwrite.raw_pg_advisory_lock($1::int8)::text'
+        ? holdSql
         : 'SELECT allwrite.raw_pg_advisory_lock($1::int8)::text, allwrite.raw_pg_advisory_unlock($2::int8)::text'
     query(sql, before === undefined ? [key] : [key, before], before === undefined ? 'respond' : 'respond_again').catch(
       onLost,
@@ -75,11 +80,13 @@ export const createUpcallResponder = (
       answered = true
       hold(granted ? yes : String(BigInt(yes) ^ 1n))
     },
+    raise: (flag) => (raised ??= { flag, done: query(holdSql, [flag], 'respond').catch(onLost) }).done,
     release() {
       answered = true
-      if (held !== undefined)
-        query('SELECT allwrite.raw_pg_advisory_unlock($1::int8)::text', [held], 'end_response').catch(onLost)
-      held = undefined
+      for (const key of [held, raised?.flag])
+        if (key !== undefined)
+          query('SELECT allwrite.raw_pg_advisory_unlock($1::int8)::text', [key], 'end_response').catch(onLost)
+      held = raised = undefined
     },
   }
 }

@@ -46,6 +46,8 @@ export type JournaledChange =
   | { readonly kind: 'delete'; readonly old: readonly Value[] | null }
 
 export interface ChangeVisitor {
+  /** Returns false to skip a whole record. */
+  readonly wantsRecord?: (record: WritesetRecord) => boolean
   /** Returns false to skip the rows of this table. */
   readonly wants: (relation: Relation) => boolean
   /** Returns true to receive the rows of one of the agent's own tables too. */
@@ -180,7 +182,7 @@ export const readCommittedChanges = async (
         return { position, index: count++, node: nodeName(entry.node), author: undefined }
       }
       for (const [index, record] of entry.records.entries()) {
-        if (aborted.includes(index)) count += 1
+        if (aborted.includes(index) || visitor.wantsRecord?.(record) === false) count += 1
         else await readRecord(reader, entry, record, recordReader(begin, record, visitor))
       }
     }

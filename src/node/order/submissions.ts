@@ -12,6 +12,7 @@ import type { AgentWait } from '../../core/activity/load.ts'
 import type { Certifier } from '../../core/certifier.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { firstDatabase, type DatabaseId, type NodeId, type Position, xid as toXid } from '../../core/ids.ts'
+import { proxyRole } from '../../login/proxy-token.ts'
 import { keyBytes, type WritesetRecord } from '../../core/writeset.ts'
 import type { Capture, CapturedTransaction } from '../capture/capture.ts'
 import type { StreamedTransaction } from '../capture/decoder.ts'
@@ -466,12 +467,13 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     return pending.outcome.promise
   }
 
-  /** Counts a submission that has lost. The node's own transactions have no client that could get the error. */
+  /** Counts a submission that has lost. The transactions of the node and of proxies have no client that could get the error. */
   const countLost = ({ user }: Submission, conflict: Conflict): void => {
     // Certification orders the agent's own work with this node's clients, and with any node's DDL. That repeats no client's transaction.
-    if (user === undefined && (conflict.winner === options.node || conflict.table === 'schema')) return
+    const isOwn = user === undefined || user === proxyRole
+    if (isOwn && (conflict.winner === options.node || conflict.table === 'schema')) return
     counters.countConflict(conflict)
-    if (user === undefined) counters.countRetry()
+    if (isOwn) counters.countRetry()
   }
 
   const commitWaitOf = (participant: Participant): AgentWait | undefined => {

@@ -521,7 +521,7 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
   handleAgentNotice(notice: ErrorFields): boolean {
     if (isTransactionLockNotice(notice)) recordLock(this, 'advisory')
     // The report overtakes buffered output, because the pool needs it even if this node dies during the commit.
-    this.request.sessionLocks ??= new SessionLockChanges((effect) => this.out.reportNow({ effect }))
+    this.request.sessionLocks ??= new SessionLockChanges((report) => this.out.reportNow(report))
     return this.request.sessionLocks.handleNotice(notice) || this.options.upcalls.handleNotice(notice)
   }
 

@@ -307,7 +307,7 @@ function planOfWrite(statement: WriteStatement): Plan {
  * rechecked at execution (session/transaction/effects.ts).
  */
 function changesOfWrite(statement: WriteStatement): Changes | undefined {
-  const { ddl, opaque, holdCursor, createsTemp, prepare, deallocate, execute, text } = statement
+  const { ddl, opaque, holdCursor, createsTemp, prepare, deallocate, text } = statement
   if (statement.lockScope) return { outlasts: statement.lockScope === 'session' ? 'locks' : undefined }
   const forgets = prepare ? { name: prepare.name } : deallocate
   const leaves = opaque || holdCursor || createsTemp
@@ -322,7 +322,7 @@ function changesOfWrite(statement: WriteStatement): Changes | undefined {
     // session is next initialised.
     consistency: opaque && /allwrite\.consistency|default_transaction_isolation/i.test(text),
     replicaRole: opaque && (mentionsReplicaRole(text) || (statement.tag === 'UPDATE' && /pg_settings/i.test(text))),
-    outlasts: forgets || execute ? 'prepare' : leaves ? 'code' : 'incidental',
+    outlasts: forgets ? 'prepare' : leaves ? 'code' : 'incidental',
     ...(forgets ? { forgets } : {}),
   }
 }

@@ -176,6 +176,7 @@ function relationPasses(body: Tree, walk: Walk, scope: Names): boolean {
 const poolFunctions: ReadonlySet<string> = new Set([
   'left_in_session',
   'holds_advisory_lock',
+  'movable_state',
   'find_settings',
   'has_unnamed_settings',
   'sequence_values',

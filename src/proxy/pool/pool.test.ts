@@ -395,11 +395,11 @@ test('a pinned session ends with its node, and the error gives the reason', asyn
   await using pool = await poolOf(fakes)
   await using one = await clientOf(pool)
   const ended = new Promise<{ code?: string; detail?: string }>((resolve) => one.client.once('error', resolve))
-  await one.query('PIN LISTEN')
+  await one.query('PIN temporary objects')
   fakes.node(1).kill()
   const { code, detail } = await ended
   equal(code, '57P01')
-  match(detail ?? '', /pinned by: LISTEN/)
+  match(detail ?? '', /pinned by: temporary objects/)
 })
 
 test('a session stays on a node that becomes unresponsive while its session state is being read', async () => {

@@ -68,6 +68,8 @@ import { StandIns } from './connections/stand-ins.ts'
 import { endSessions } from './drain.ts'
 import { jointControls } from './joint-controls.ts'
 import { alone, type LoginNames, type Member, type Siblings } from './siblings.ts'
+import { MoveControl } from './move/control.ts'
+import { renewMarks } from './move/listens.ts'
 import { errorFrame, idleError, terminatedError } from './errors.ts'
 import { AdmissionControl, type AdmissionCounts } from './admission/control.ts'
 import { LockRecovery } from './replay/lock-recovery.ts'
@@ -186,6 +188,7 @@ class ThreadPool implements Pool {
   readonly #administration: Administration
   readonly #balance: Rebalancer
   readonly #standIns: StandIns
+  readonly #moveControl: MoveControl
   readonly #writerClients: SharedNumbers<'clients'>
   readonly #sweep: NodeJS.Timeout
   #nextGrantMs = 0
@@ -221,6 +224,9 @@ class ThreadPool implements Pool {
     lookup: (sql) => this.#controlConnectionOf(this.#options.database).lookup(sql),
     outcome: (database, id) => this.#controlConnectionOf(database).outcome(id, outcomeMsMax),
     forgetConnection: (database, id) => this.#controlConnectionOf(database).forget(id),
+    parkLocks: (database, claim) => this.#moveControl.parkLocks(database, claim),
+    markNotifications: (database) => this.#moveControl.markNotifications(database),
+    readNotifications: (database, range) => this.#moveControl.readNotifications(database, range),
   }
 
   constructor(options: PoolOptions) {
@@ -273,6 +279,10 @@ class ThreadPool implements Pool {
       sessions: () => this.#sessions.keys(),
       targetOf: (poolKey) => this.#likelyTarget(poolKey),
     })
+    this.#moveControl = new MoveControl(
+      (database, sql) => this.#controlConnectionOf(database).query(sql, outcomeMsMax),
+      options.progress,
+    )
     this.#writerClients = new SharedNumbers(['clients'], options.writerClients)
     this.#contention = new Contention(siblings.count)
     this.#context = {
@@ -397,6 +407,7 @@ class ThreadPool implements Pool {
     this.#closeControlConnections()
     this.#poolKeys.sweep(performance.now())
     this.#standIns.provide()
+    renewMarks(this.#sessions.keys(), this.#context)
     const { IdleClientTimeout } = this.#settings
     if (IdleClientTimeout === 0) return
     const before = performance.now() - IdleClientTimeout * 1000

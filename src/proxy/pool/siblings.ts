@@ -6,6 +6,8 @@
  */
 import type { ThreadPlace } from '../../threads/group.ts'
 import type { RoleKeys } from './credentials.ts'
+import type { MarkRange } from './move/control.ts'
+import type { Notification } from './move/notification-cursor.ts'
 import type { Controls } from '../admin/index.ts'
 import type { Target } from '../contract.ts'
 
@@ -60,6 +62,9 @@ export interface Member {
   lookup(sql: string): Promise<string | null | undefined>
   outcome(database: string, connection: string): Promise<number | undefined>
   forgetConnection(database: string, connection: string): void
+  parkLocks(database: string, claim: string): Promise<boolean>
+  markNotifications(database: string): Promise<boolean>
+  readNotifications(database: string, range: MarkRange): Promise<Notification[] | undefined>
 }
 
 export type Audience = 'all' | 'others' | 'first'

@@ -25,14 +25,15 @@ test('only errors with one SQLSTATE are accepted, and never a hang or a silent d
 test('the errors of a failover are accepted only after a kill', () => {
   for (const event of ['E 40001 # lost', 'E 08007 # unknown', 'E 57P01 FATAL # pinned']) {
     const accepting = ([undefined, 'move', 'drain', 'kill'] as const).filter((fault) =>
-      isAccepted(event, { fault, history: 'listen a' }),
+      isAccepted(event, { fault, history: 'do $$' }),
     )
     assert.deepEqual(accepting, ['kill'], event)
   }
 })
 
-test('a session without state must survive a kill', () => {
-  assert(!isAccepted('E 57P01 FATAL # pinned', { fault: 'kill', history: 'begin\ndelete from @.t\n' }))
+test('a session must survive a kill with its locks, LISTEN and PREPARE', () => {
+  const history = 'begin\ndelete from @.t\nlisten a\nprepare p as select\nselect pg_advisory_lock(1)\n'
+  assert(!isAccepted('E 57P01 FATAL # pinned', { fault: 'kill', history }))
 })
 
 test('with spread reads, only a READ ONLY transaction that cannot move may fail', () => {

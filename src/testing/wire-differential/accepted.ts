@@ -26,13 +26,13 @@ export interface AcceptedDifference {
   readonly applies: (circumstances: Circumstances, event: string) => boolean
 }
 
+const movableState = /advisory_(un)?lock|^listen|^prepare/m
 const immovableState = /^create temp|with hold|^set (local )?role/m
-const movableState = /advisory_(lock|unlock_all)|^listen|^prepare/m
-/** Functions, triggers, DDL, COPY and UNLISTEN. */
-const mayChangeState =
-  /@\.\w+\(|set_config|advisory_unlock|@\.(audited|booked)|^(do|copy|create|alter|drop|truncate|unlisten) /m
+/** Functions, triggers, DDL and COPY. */
+const mayChangeState = /@\.\w+\(|set_config|@\.(audited|booked)|^(do|copy|create|alter|drop|truncate) /m
 /** The other utility commands, and views. They count only if their transaction has committed. */
-const mayCommitState = /\btv\b|^(set|reset|discard|deallocate|execute|fetch|move|close|analyze|vacuum) /m
+const mayCommitState =
+  /\btv\b|^(set|reset|discard|listen|unlisten|prepare|deallocate|execute|fetch|move|close|analyze|vacuum) /m
 
 /** Matches a history from the first statement that may raise the isolation level. A history shows no parameters. */
 export const sinceFixedSnapshot = /(repeatable read|serializable|set_config\(\$1)[^]*/
@@ -145,13 +145,16 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
   },
   {
     name: 'the state of a session cannot leave its node',
-    manual: ['connect.md', 'Session state', 'If a pinned session loses its connection, it ends with `admin_shutdown`'],
+    manual: [
+      'connect.md',
+      'Locks, listeners and PREPARE',
+      'A session with other pinned state ends with `admin_shutdown`',
+    ],
     error: /^E 57P01 FATAL/,
     applies: (now, event) =>
       (failsOver(now) && event.endsWith('has committed.') && mayCommitState.test(now.history)) ||
       (now.fault !== undefined && immovableState.test(now.history)) ||
-      (failsOver(now) &&
-        (now.isChained === true || movableState.test(now.history) || mayChangeState.test(now.history))),
+      (failsOver(now) && (now.isChained === true || mayChangeState.test(now.history))),
   },
 ]
 

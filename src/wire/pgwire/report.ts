@@ -60,6 +60,8 @@ export interface Report {
    * that commits, or a change to the session-level advisory locks (ADR 49). `locksRestored` revokes the request's `locksChanged`.
    */
   readonly effect?: 'externalCall' | 'procedure' | 'locksChanged' | 'locksRestored'
+  /** Urgent. The session's count of an advisory lock (`space:key:shared`) has changed, or it has released all of them. */
+  readonly lockChange?: { readonly lock: string; readonly by: number } | 'none'
   /** Accompanies an `externalCall` that stands for code which may act outside the database, possibly only in its COMMIT. */
   readonly isExternalCode?: true
   /** The results that follow may show the client that it has this lock. */

@@ -11,7 +11,7 @@
  */
 import pg from 'pg'
 import { queryOf, type NodeServices, type Query } from '../../feature-api.ts'
-import { readLastKnown } from './last-known.ts'
+import { parkedHolder, readLastKnown } from './last-known.ts'
 import type { Snapshots } from './merge.ts'
 import { localizeLocks, nameObjects, type ObjectNames } from './object-ids.ts'
 import { createSharedRuns } from '../../../core/shared-runs.ts'
@@ -168,7 +168,11 @@ export const createClusterActivity = (services: NodeServices, query: Query): Clu
       ])
       const complete = others.map(async (other, index) => remote[index] ?? readLastKnown(database.query, other))
       const missing = others.filter((other, index) => isAsked(other) && remote[index] === undefined)
-      return { snapshots: [local, ...(await Promise.all(complete))], missing }
+      const parked = detail === 'locks' ? (await readLastKnown(database.query, parkedHolder)).locks : []
+      return {
+        snapshots: [{ ...local, locks: [...local.locks, ...parked] }, ...(await Promise.all(complete))],
+        missing,
+      }
     },
     async signal(request) {
       const all = [node, ...services.topology().others]

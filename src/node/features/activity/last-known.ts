@@ -22,6 +22,9 @@ const lastKnownSql = `SELECT json_build_object(
       FROM allwrite.advisory_lock k WHERE k.state -> 'holders' @> to_jsonb($1::int4)) l))::text AS snapshot
   FROM pg_database d WHERE d.datname = current_database()`
 
+/** Stands in a lock's row for the sessions that are on their way to another node (features/advisory-locks/lock-state.ts). */
+export const parkedHolder = 0
+
 /** @param query runs in the reader's database */
 export const readLastKnown = async (query: Query, node: number): Promise<Snapshot> => {
   const [row] = await query(lastKnownSql, [node])

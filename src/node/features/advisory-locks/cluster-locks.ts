@@ -11,7 +11,9 @@
  * 3. All reads and writes of the rows run in rounds, one round at a time. Between rounds, requests are answered from
  *    the cached state.
  * 4. wait-monitor.ts checks long waits for cross-node deadlocks.
- * 5. A node's locks are revoked only if it has been unresponsive for a long time. Its sessions that held a lock can
+ * 5. A pooled session can take its locks to another node (takeover.ts). A backend that waited behind it is then denied its
+ *    confirmation, and requests the lock again.
+ * 6. A node's other locks are revoked only if it has been unresponsive for a long time. Its sessions that held a lock can
  *    then no longer commit, because their records depend on a key that the revocation changes.
  *
  * Failure cases: if a connection is lost, the agent exits, which ends all of its grants.
@@ -19,11 +21,17 @@
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
-import { watchLeases, type LeaseServices, type LockReporter, type SessionUpcalls } from '../../feature-api.ts'
+import {
+  watchLeases,
+  type LeaseServices,
+  type LockReporter,
+  type SessionUpcalls,
+  type UpcallSource,
+} from '../../feature-api.ts'
 import { createLockCache } from './lock-cache.ts'
-import { createLockRows, lockLeases } from './lock-rows.ts'
-import { createLockSession } from './lock-session.ts'
-import { createLockTransfer, type TransferOptions } from './transfer.ts'
+import { createLockRows, lockLeases, type LockRows } from './lock-rows.ts'
+import { createLockSession, type LockHolder, type LockSessionOptions } from './lock-session.ts'
+import { takeOverLocks } from './takeover.ts'
 import { createLockWaitMonitor } from './wait-monitor.ts'
 import { createRounds, unusedLockRetentionMs } from './rounds.ts'
 
@@ -36,17 +44,12 @@ export interface ClusterLocksOptions extends LeaseServices {
   readonly now: () => number
   /** Called when another node has expired this node's locks. */
   readonly onTaken: () => void
-  readonly evict: TransferOptions['evict']
+  readonly mayList: LockSessionOptions['mayList']
 }
 
 export interface ClusterLocks {
-  /**
-   * Registers a session.
-   * @param end terminates the session if it loses its locks
-   */
-  enter(pid: number, end: () => void): SessionUpcalls
-  /** Returns the handler with which a session takes its locks to another node. */
-  transfer(isMoving: () => boolean): SessionUpcalls
+  /** Registers a session. It is ended if it loses its locks. */
+  enter(session: UpcallSource): SessionUpcalls
   /** Lists the sessions that wait until this node may grant them a lock. */
   readonly lockReports: LockReporter
   /** Releases the locks that this node held before its agent restarted. */
@@ -58,7 +61,9 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
   const { node, changes, now, after } = options
   const fence = options.fenceOf(node)
   const locks = createLockCache(node, now)
-  const holders = new Set<{ readonly end: () => void }>()
+  const holders = new Set<LockHolder>()
+  /** The takeovers that wait for the next round. */
+  const takeovers: ((rows: LockRows) => Promise<void>)[] = []
   let closed = false
   let running = false
   let again = false
@@ -76,7 +81,8 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
   }
   const onMore = (): void => void (again = true)
 
-  const rounds = createRounds({ ...options, locks, onMore })
+  const isOpen = (connection: string): boolean => holders.values().some((one) => one.connection === connection)
+  const rounds = createRounds({ ...options, locks, onMore, isOpen })
   const monitor = createLockWaitMonitor({
     node,
     locks: locks.all,
@@ -87,6 +93,7 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
 
   const round = async (): Promise<void> => {
     const { rows } = await open()
+    for (const takeover of takeovers.splice(0)) await takeover(rows)
     await rounds.exchange(rows)
     await monitor.poll(rows)
     await rounds.releaseUnused(rows)
@@ -122,6 +129,12 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
     })
   }
 
+  const takeOver: LockSessionOptions['takeOver'] = (claims, to) =>
+    new Promise((resolve) => {
+      takeovers.push(async (rows) => resolve(await takeOverLocks(rows, locks, claims, to)))
+      kick()
+    })
+
   const stopWatching = watchLeases(options, lockLeases(node), onLost)
   changes.onChange(() => {
     if (locks.all.size > 0) kick()
@@ -133,10 +146,12 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
   })
 
   return {
-    enter: (pid, end) =>
-      createLockSession({ locks, fence, now, after, open, onLost, kick, isUsed: () => isUsed }, holders, pid, end),
-    transfer: (isMoving) =>
-      createLockTransfer({ node, locks, after, open, onLost, kick, isMoving, evict: options.evict }),
+    enter: (session) =>
+      createLockSession(
+        { ...options, locks, fence, open, onLost, kick, takeOver, isUsed: () => isUsed },
+        holders,
+        session,
+      ),
     lockReports: () =>
       [...locks.all.values()].flatMap(({ requests }) =>
         [...requests].map(({ id, pid, shared }) => {

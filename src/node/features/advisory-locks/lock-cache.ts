@@ -9,15 +9,15 @@ import {
   atLeast,
   freeLock,
   heldStrength,
+  isConfirmed,
   retainableStrength,
   pendingRequestOf,
+  strengthOf,
   type LockState,
   type Strength,
 } from './lock-state.ts'
 import type { LockId } from './lock-rows.ts'
 import type { LockRequest, Lock } from './lock.ts'
-
-export const strengthOf = ({ shared }: { readonly shared: boolean }): Strength => (shared ? 'shared' : 'exclusive')
 
 export interface LockCache {
   /** All cached locks, with the most recently used one last. */
@@ -35,6 +35,8 @@ export interface LockCache {
    * while.
    */
   isWanted(lock: Lock): boolean
+  /** Answers the confirmations that the cached state decides. */
+  confirm(lock: Lock): void
   /** Stores the state read from the lock's row, and answers the requests that this state decides. */
   update(lock: Lock, state: LockState): void
   drop(id: LockId): void
@@ -47,7 +49,17 @@ export const createLockCache = (node: NodeId, now: () => number): LockCache => {
   const answer = (lock: Lock, request: LockRequest, granted: boolean): void => {
     lock.requests.delete(request)
     if (granted) lock.given.add(request)
+    if (granted && (lock.isConfirming || !isConfirmed(lock.state, node, request))) void request.requireConfirmation()
     request.upcall.answer(granted)
+  }
+
+  const confirm = ({ state, confirmations, isConfirming }: Lock): void => {
+    for (const one of isConfirming ? [] : confirmations) {
+      const isHeld = atLeast(heldStrength(state, node), strengthOf(one))
+      if (isHeld && !isConfirmed(state, node, one)) continue
+      confirmations.delete(one)
+      one.upcall.answer(isHeld)
+    }
   }
 
   const isOurs = ({ state, leaving }: Lock, wants: Strength): boolean =>
@@ -55,7 +67,8 @@ export const createLockCache = (node: NodeId, now: () => number): LockCache => {
 
   return {
     all: locks,
-    answer: answer,
+    answer,
+    confirm,
     isOurs,
     of(id) {
       let lock = locks.get(id)
@@ -64,11 +77,11 @@ export const createLockCache = (node: NodeId, now: () => number): LockCache => {
           state: freeLock,
           requests: new Set(),
           given: new Set(),
+          confirmations: new Set(),
+          isConfirming: false,
           askedAt: now(),
           leaving: false,
           probing: false,
-          expected: 'none',
-          transferee: undefined,
           wantedSince: undefined,
           needs: [],
         }
@@ -86,8 +99,7 @@ export const createLockCache = (node: NodeId, now: () => number): LockCache => {
       lock.state = state
       const grown = has !== before && atLeast(has, before)
       if (grown) lock.probing = false
-      if (atLeast(has, lock.expected)) lock.expected = 'none'
-      if (has === 'none') lock.transferee = undefined
+      confirm(lock)
       for (const request of lock.requests) {
         const wants = strengthOf(request)
         // A newly acquired lock goes to the sessions that waited for it, even if other nodes already want it back.

@@ -9,11 +9,14 @@ import {
   removeDeadNode,
   freeLock,
   isFree,
+  orphanHolder,
+  parkedHolder,
   type LockState,
   type LockUpdate,
   type Strength,
 } from './lock-state.ts'
-import { isRolledBack, type InternalTransactions, type LeaseKind, type Query } from '../../feature-api.ts'
+import { lockLeaseMs } from '../../../core/write-nodes.ts'
+import { heartbeatMs, isRolledBack, type InternalTransactions, type LeaseKind, type Query } from '../../feature-api.ts'
 
 /** Identifies a lock as `space key`, with the values of pg_locks. See features/advisory-locks/schema.sql. */
 export type LockId = string
@@ -36,12 +39,13 @@ export interface LockRows {
    * @param seemFree true if this node knows of no row for any of the locks
    */
   move(moves: ReadonlyMap<LockId, LockUpdate>, seemFree: boolean): Promise<LockStates>
+  /** Changes the locks that list one of the connections, and returns their resulting states. */
+  changeListed(connections: readonly string[], next: (id: LockId, state: LockState) => LockState): Promise<LockStates>
   /** Removes this node from all locks. */
   leave(): Promise<void>
   writeHeartbeat(): Promise<unknown>
   /** Returns the local backends that hold or wait for the given locks. */
   users(ids: readonly LockId[]): Promise<ReadonlyMap<LockId, readonly LockUser[]>>
-  terminate(pid: number): Promise<unknown>
   /** Returns the given backends and all backends that block them, directly or indirectly. */
   withBlockers(pids: readonly number[]): Promise<ReadonlySet<number>>
 }
@@ -60,6 +64,8 @@ const heartbeatSql = `INSERT INTO allwrite.lock_beat AS b VALUES ($1, 1) ON CONF
 
 const stateSql = `SELECT space::text, key::text, state::text FROM ${lockTable}`
 const someSql = `(space, key) IN (SELECT * FROM unnest($1::int2[], $2::int8[]))`
+
+const listsSql = `EXISTS (SELECT FROM jsonb_array_elements(state -> 'listings') l WHERE l ->> 'connection' = ANY ($1))`
 
 const wantedFromSql = (node: string): string =>
   `${stateSql} WHERE waited AND state -> 'holders' @> to_jsonb(${node}::int4)`
@@ -80,7 +86,7 @@ const columnsOf = (ids: readonly LockId[]): [string[], string[]] => [
 type Row = Readonly<Record<string, string | null>>
 const idOf = (row: Row): LockId => `${row['space']} ${row['key']}`
 const statesOf = (rows: readonly Row[]): Map<LockId, LockState> =>
-  new Map(rows.map((row) => [idOf(row), JSON.parse(row['state'] ?? '') as LockState]))
+  new Map(rows.map((row) => [idOf(row), { ...freeLock, ...(JSON.parse(row['state'] ?? '') as Partial<LockState>) }]))
 
 /** Runs one statement in the current transaction. */
 type Run = (sql: string, values: readonly unknown[], name?: string) => Promise<readonly Row[]>
@@ -151,19 +157,20 @@ const removeNode = (run: Run, node: number): Promise<LockStates> =>
   )
 
 /**
- * Selects the holders of the locks that node $1 waits for. The heartbeat includes the lock and its grant generation,
- * because a node that holds each grant only briefly writes no heartbeats.
+ * Selects the holders of the locks that node $1 waits for, and all stand-in holders. The heartbeat includes the lock and its grant
+ * generation, because a node that holds each grant only briefly writes no heartbeats.
  */
 const awaitedHoldersSql = `SELECT h.node, concat_ws(' ', b.beats, l.space, l.key, l.state ->> 'turn') AS heartbeat
   FROM ${lockTable} l CROSS JOIN jsonb_array_elements_text(l.state -> 'holders') h (node)
   LEFT JOIN allwrite.lock_beat b ON b.node = h.node::int4
- WHERE l.waited AND l.state -> 'waiting' @> jsonb_build_array(jsonb_build_object('node', $1::int4)) AND h.node::int4 <> $1`
+ WHERE h.node::int4 <= ${parkedHolder}
+    OR l.waited AND l.state -> 'waiting' @> jsonb_build_array(jsonb_build_object('node', $1::int4)) AND h.node::int4 <> $1`
 
 /** The leases of the locks that `waiter` waits for. If one expires, its holder loses all of its locks. */
 export const lockLeases = (waiter: number): LeaseKind => ({
   table: lockTable,
   holdersSql: awaitedHoldersSql,
-  missedMax: 12,
+  missedMax: (holder) => (holder === orphanHolder ? 1 : lockLeaseMs / heartbeatMs),
   async expire(runInTransaction, node, heartbeat) {
     const run: Run = async (sql, values) => (await runInTransaction(sql, [...values])).rows
     const awaited = await run(awaitedHoldersSql, [waiter])
@@ -218,6 +225,15 @@ export const createLockRows = (
     },
     readContended: async () => statesOf(await query(`${stateSql} WHERE waited`)),
     move: (moves, seemFree) => transaction((run) => move(run, moves, seemFree)),
+    changeListed: (connections, next) =>
+      transaction((run) =>
+        change(
+          run,
+          listsSql,
+          [connections],
+          (found) => new Map([...found].map(([id, state]) => [id, next(id, state)])),
+        ),
+      ),
     leave: async () => void (await transaction((run) => removeNode(run, node))),
     writeHeartbeat: () => transaction((run) => run(heartbeatSql, [node])),
     async users(ids) {
@@ -231,7 +247,6 @@ export const createLockRows = (
       }
       return users
     },
-    terminate: (pid) => query('SELECT pg_terminate_backend($1)::text', [pid]),
     async withBlockers(pids) {
       return new Set((await query(blockersSql, [[...pids]])).map((row) => Number(row['pid'])))
     },

@@ -5,9 +5,11 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
-import { strengthOf, type LockCache } from './lock-cache.ts'
+import type { LockCache } from './lock-cache.ts'
 import { lockTable } from './lock-rows.ts'
+import { parkedHolder, strengthOf, type Acquirer, type Destination } from './lock-state.ts'
 import type { LockRequest } from './lock.ts'
+import { parseClaim, type LockClaim } from './takeover.ts'
 import {
   createUpcallTracker,
   parseUpcallNotice,
@@ -16,10 +18,14 @@ import {
   type Query,
   type SessionUpcalls,
   type UpcallRequest,
+  type UpcallResponder,
+  type UpcallSource,
 } from '../../feature-api.ts'
 
 /** The longest time that a try-lock waits for another node's response, in ms. */
 const tryMsMax = 2_000
+
+const upcallTypes: ReadonlySet<string> = new Set(['lock', 'confirm', 'park', 'resume'])
 
 /** State and services shared by all sessions of a node. */
 export interface LockSessionOptions {
@@ -37,7 +43,15 @@ export interface LockSessionOptions {
   readonly kick: () => void
   /** Whether another node waits for a lock that a local session uses. */
   readonly isUsed: () => boolean
+  /** Returns false while a node of the previous release may rewrite a lock's row. It would ignore the listings. */
+  readonly mayList: () => boolean
+  /** See takeover.ts. */
+  readonly takeOver: (claims: readonly LockClaim[], to: Destination) => Promise<boolean>
+  readonly node: number
 }
+
+/** A session that has requested a lock. */
+export type LockHolder = Pick<UpcallSource, 'end' | 'connection'>
 
 const lostLocks = (): AllwriteError =>
   new AllwriteError('unavailable', 'terminating connection because its advisory locks were lost', {
@@ -48,67 +62,87 @@ const lostLocks = (): AllwriteError =>
 
 /**
  * Creates the handler for one session's advisory lock upcalls.
- * @param holders the sessions that have requested a lock; this session is added on its first request
+ * @param holders this session is added on its first request
  */
 export const createLockSession = (
   { locks, fence, now, after, open, kick, ...options }: LockSessionOptions,
-  holders: Set<{ readonly end: () => void }>,
-  pid: number,
-  end: () => void,
+  holders: Set<LockHolder>,
+  { pid, end, connection }: Pick<UpcallSource, 'pid' | 'end' | 'connection'>,
 ): SessionUpcalls => {
-  const holder = { end }
-  let current: LockRequest | undefined
+  const holder = { end, connection }
   let conditions: readonly Condition[] = []
-  let stopTrying = (): void => undefined
+  /** Cleans up after the current upcall. */
+  let forget: (() => void) | undefined
+  const tracker = createUpcallTracker({ open, onLost: options.onLost, onOver: () => forget?.() })
 
-  const forget = (): void => {
-    stopTrying()
-    if (current === undefined) return
-    const lock = locks.all.get(current.id)
-    if (lock?.requests.delete(current)) kick()
-    if (lock?.given.delete(current) && locks.isWanted(lock)) kick()
-    current = undefined
+  const becomeHolder = (): void => {
+    if (conditions.length > 0) return
+    const since = fence.at
+    const refusal = (): AllwriteError | undefined => (fence.at === since ? undefined : lostLocks())
+    conditions = [{ keys: fence.reads, names: lockTable, refusal }]
+    holders.add(holder)
   }
-  const tracker = createUpcallTracker({ open, onLost: options.onLost, onOver: forget })
 
-  const ask = async (asked: UpcallRequest): Promise<void> => {
-    const upcall = await tracker.begin(asked)
-    if (upcall === undefined) return
-    const [space, key, shared, tries] = asked.words
-    const request: LockRequest = {
+  const acquirerOf = ([, , shared, sessionLevel]: readonly string[]): Acquirer => ({
+    connection,
+    shared: shared === 't',
+    needsListing: sessionLevel === 't' && connection !== undefined && options.mayList(),
+  })
+
+  const request = (words: readonly string[], upcall: UpcallResponder): void => {
+    const [space, key, , , tries, guard = ''] = words
+    let stopTrying: (() => void) | undefined
+    const asked: LockRequest = {
+      ...acquirerOf(words),
       id: `${space} ${key}`,
-      shared: shared === 't',
       tries: tries === 't',
       pid,
       since: now(),
       published: false,
       upcall,
+      requireConfirmation: () => upcall.raise(guard),
     }
-    current = request
-    if (conditions.length === 0) {
-      const since = fence.at
-      conditions = [
-        { keys: fence.reads, names: lockTable, refusal: () => (fence.at === since ? undefined : lostLocks()) },
-      ]
-      holders.add(holder)
-    }
-    const lock = locks.of(request.id)
+    becomeHolder()
+    const lock = locks.of(asked.id)
     lock.askedAt = now()
-    lock.requests.add(request)
-    if (locks.isOurs(lock, strengthOf(request))) {
-      locks.answer(lock, request, true)
-      return
+    lock.requests.add(asked)
+    forget = () => {
+      stopTrying?.()
+      if (lock.requests.delete(asked)) kick()
+      if (lock.given.delete(asked) && locks.isWanted(lock)) kick()
     }
+    if (locks.isOurs(lock, strengthOf(asked))) return locks.answer(lock, asked, true)
     upcall.deferResponse()
-    if (request.tries) {
+    if (asked.tries) {
       stopTrying = after(tryMsMax, () => {
-        const silent = locks.all.get(request.id)
-        if (!silent?.requests.has(request)) return
-        silent.probing = true
-        locks.answer(silent, request, false)
+        if (!lock.requests.has(asked)) return
+        lock.probing = true
+        locks.answer(lock, asked, false)
       })
     }
     kick()
+  }
+
+  const confirm = (words: readonly string[], upcall: UpcallResponder): void => {
+    const lock = locks.of(words.slice(0, 2).join(' '))
+    const confirmation = { ...acquirerOf(words), upcall }
+    lock.confirmations.add(confirmation)
+    forget = () => void lock.confirmations.delete(confirmation)
+    locks.confirm(lock)
+    if (lock.confirmations.has(confirmation)) kick()
+  }
+
+  const ask = async (asked: UpcallRequest): Promise<void> => {
+    const { about, words } = asked
+    const upcall = await tracker.begin(asked)
+    if (upcall === undefined) return
+    forget = undefined
+    if (about === 'lock') return request(words, upcall)
+    if (about === 'confirm') return confirm(words, upcall)
+    if (about === 'park') return upcall.answer(await options.takeOver(words.map(parseClaim), { node: parkedHolder }))
+    if (connection === undefined) return upcall.answer(false)
+    becomeHolder()
+    upcall.answer(await options.takeOver(words.map(parseClaim), { node: options.node, connection }))
   }
 
   return {
@@ -116,7 +150,7 @@ export const createLockSession = (
       const parsed = parseUpcallNotice(notice)
       if (parsed === undefined) return false
       if (parsed.kind === 'taken') tracker.end()
-      else if (parsed.asked.about === 'lock') ask(parsed.asked).catch(options.onLost)
+      else if (upcallTypes.has(parsed.asked.about)) ask(parsed.asked).catch(options.onLost)
       else return false
       return true
     },

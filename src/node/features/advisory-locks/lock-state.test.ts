@@ -70,6 +70,7 @@ test('a move that changes nothing returns the same object, even with the key ord
     shared: false,
     turn: 1,
     needs: {},
+    listings: [],
     holders: [1],
   }
   assert.equal(applyLockUpdate(stored, { node: 2, ...exclusive }), stored)

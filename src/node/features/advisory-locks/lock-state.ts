@@ -10,6 +10,8 @@
  *    that requests an upgrade goes first, as in PostgreSQL, because it holds the lock that the others wait for.
  * 3. A try-lock never waits for a session. Its request is removed as soon as a session is known to block it.
  * 4. A node keeps a lock that no other node wants, so its next session can acquire the lock without coordination.
+ * 5. A pooled session is _listed_ before its client learns that it has the lock. Any session that acquires the lock in a conflicting mode
+ *    removes that listing first. A session that is still listed can therefore take the lock to another node (ADR 119).
  *
  * @module
  */
@@ -23,6 +25,27 @@ export interface NodeLockRequest {
   readonly shared: boolean
   /** True for pg_try_advisory_lock(), which fails instead of waiting for a session. */
   readonly tries: boolean
+}
+
+/** Stands in `holders` for the sessions that their pool is taking to another node. */
+export const parkedHolder = 0
+/** Stands for the sessions of a failed node until their pool has parked them. */
+export const orphanHolder = -1
+
+/** A pooled session that may hold the lock at session level. It stays listed after it has released the lock. */
+export interface Listing {
+  /** The ID of its connection (ADR 29). */
+  readonly connection: string
+  readonly node: number
+  readonly shared: boolean
+}
+
+/** A session that acquires the lock from its server. */
+export interface Acquirer {
+  /** Undefined unless the session is pooled. */
+  readonly connection: string | undefined
+  readonly shared: boolean
+  readonly needsListing: boolean
 }
 
 export interface LockState {
@@ -41,6 +64,7 @@ export interface LockState {
    * it gets them.
    */
   readonly needs: Readonly<Record<string, readonly string[]>>
+  readonly listings: readonly Listing[]
 }
 
 /** A node's update to a lock. Each move carries the node's complete view, not a delta. */
@@ -55,11 +79,17 @@ export interface LockUpdate {
   readonly wants: Strength
   readonly tries?: boolean
   readonly needs?: readonly string[]
-  /** The node whose request goes first, because a session that holds the lock is moving there. */
-  readonly transferee?: number | undefined
+  /** The sessions that have the server's lock, and wait until they may use it. */
+  readonly confirms?: readonly Acquirer[]
+  /** The sessions that have requested it. If the move obtains the lock, it lists them, which saves them a commit. */
+  readonly requests?: readonly Acquirer[]
+  /** Returns false if a connection of this node has closed, so that its listing can go. */
+  readonly isOpen?: (connection: string) => boolean
 }
 
-export const freeLock: LockState = { holders: [], shared: false, turn: 0, waiting: [], needs: {} }
+export const freeLock: LockState = { holders: [], shared: false, turn: 0, waiting: [], needs: {}, listings: [] }
+
+export const strengthOf = ({ shared }: { readonly shared: boolean }): Strength => (shared ? 'shared' : 'exclusive')
 
 export const atLeast = (has: Strength, wanted: Strength): boolean => strengths.indexOf(has) >= strengths.indexOf(wanted)
 
@@ -97,8 +127,40 @@ const without = (state: LockState, node: number): LockState => {
   return { ...state, holders, shared: holders.length > 0 && state.shared }
 }
 
+/** Removes the listings that the holders rule out, and the stand-in holders that have no listing left. */
+const pruned = (state: LockState): LockState => {
+  const listings = state.listings.filter(
+    ({ node, shared }) => state.holders.includes(node) && (shared || !state.shared),
+  )
+  const holders = state.holders.filter((node) => node > parkedHolder || listings.some((one) => one.node === node))
+  return { ...state, listings, holders, shared: holders.length > 0 && state.shared }
+}
+
+const excludes = (acquirer: Acquirer, listing: Listing): boolean =>
+  listing.connection !== acquirer.connection && !(acquirer.shared && listing.shared)
+
+const lacksListing = ({ listings }: LockState, { connection, shared, needsListing }: Acquirer): boolean =>
+  needsListing && !listings.some((one) => one.connection === connection && one.shared === shared)
+
+/** Returns true if a session of the node may use the lock as soon as it has the server's. */
+export const isConfirmed = (state: LockState, node: number, acquirer: Acquirer): boolean =>
+  atLeast(heldStrength(state, node), strengthOf(acquirer)) &&
+  !state.listings.some((listing) => excludes(acquirer, listing)) &&
+  !lacksListing(state, acquirer)
+
+const confirm = (state: LockState, { node, isOpen }: LockUpdate, acquirer: Acquirer): LockState => {
+  const { connection, shared } = acquirer
+  if (!atLeast(heldStrength(state, node), strengthOf(acquirer)) || isConfirmed(state, node, acquirer)) return state
+  const kept = state.listings.filter(
+    (one) => !excludes(acquirer, one) && (one.node !== node || isOpen?.(one.connection) !== false),
+  )
+  const added = connection !== undefined && lacksListing(state, acquirer) ? [{ connection, node, shared }] : []
+  return { ...state, listings: [...kept, ...added] }
+}
+
 /** Grants the lock to every waiter that can have it now. */
-const settle = (state: LockState): LockState => {
+const settle = (unsettled: LockState): LockState => {
+  const state = pruned(unsettled)
   let { holders, shared, turn } = state
   const waiting: NodeLockRequest[] = []
   for (const request of state.waiting) {
@@ -119,10 +181,8 @@ const settle = (state: LockState): LockState => {
 }
 
 /** Returns the state after a node's move, or the same object if nothing changes. */
-export const applyLockUpdate = (
-  state: LockState,
-  { node, uses, wants, tries = false, needs = [], transferee }: LockUpdate,
-): LockState => {
+export const applyLockUpdate = (state: LockState, update: LockUpdate): LockState => {
+  const { node, uses, wants, tries = false, needs = [], confirms = [], requests = [] } = update
   let next = state
   if (uses !== undefined && heldStrength(state, node) !== 'none') {
     if (uses === 'none') next = without(next, node)
@@ -145,20 +205,44 @@ export const applyLockUpdate = (
     const queued = holds ? [request, ...others] : [...others, request]
     next = { ...next, waiting: before ? next.waiting.map((known) => (known === before ? request : known)) : queued }
   }
-  next = {
-    ...next,
-    waiting: next.waiting.toSorted((one, other) => Number(other.node === transferee) - Number(one.node === transferee)),
-  }
   const { [node]: _, ...otherNeeds } = next.needs
-  const settled = settle({ ...next, needs: needs.length > 0 ? { ...otherNeeds, [node]: needs } : otherNeeds })
-  return same(settled, state) ? state : settled
+  next = settle({ ...next, needs: needs.length > 0 ? { ...otherNeeds, [node]: needs } : otherNeeds })
+  for (const acquirer of confirms) next = confirm(next, update, acquirer)
+  if (heldStrength(state, node) === 'none')
+    for (const acquirer of requests)
+      if (!next.listings.some((listing) => excludes(acquirer, listing))) next = confirm(next, update, acquirer)
+  return same(next, state) ? state : next
 }
 
-/** Returns the state after removing a dead node. */
-export const removeDeadNode = (state: LockState, node: number): LockState => {
+/** The next holder of listed sessions, and their connection if that changes. */
+export type Destination = Pick<Listing, 'node'> & Partial<Pick<Listing, 'connection'>>
+
+/** Passes the lock on with the selected listings, ahead of all waiters. Returns the same object if there are none. */
+export const passLock = (state: LockState, isSelected: (listing: Listing) => boolean, to: Destination): LockState => {
+  const selected = state.listings.filter(isSelected)
+  if (selected.length === 0) return state
+  const listings = state.listings.map((listing) => (isSelected(listing) ? { ...listing, ...to } : listing))
+  const passed = { ...state, listings, turn: state.turn + 1 }
+  return settle(
+    selected.every(({ shared }) => shared)
+      ? { ...passed, holders: [...new Set([...state.holders, to.node])], shared: true }
+      : { ...passed, holders: [to.node], needs: {} },
+  )
+}
+
+/** Removes the selected listings. Returns the same object if there are none. */
+export const unlist = (state: LockState, isSelected: (listing: Listing) => boolean): LockState =>
+  state.listings.some(isSelected)
+    ? settle({ ...state, listings: state.listings.filter((listing) => !isSelected(listing)) })
+    : state
+
+/** Returns the state after removing a dead node. Its listed sessions keep the lock, because their pool may be alive. */
+export const removeDeadNode = (before: LockState, node: number): LockState => {
+  const isOrphan = (listing: Listing): boolean => listing.node === node && node > parkedHolder
+  const waiting = before.waiting.filter((request) => request.node !== node)
+  const state = passLock({ ...before, waiting }, isOrphan, { node: orphanHolder })
   const { [node]: _, ...needs } = state.needs
-  const left = without({ ...state, needs, waiting: state.waiting.filter((request) => request.node !== node) }, node)
-  return settle(left)
+  return settle(without({ ...state, needs }, node))
 }
 
 export const isFree = ({ holders, waiting }: LockState): boolean => holders.length === 0 && waiting.length === 0
@@ -166,13 +250,14 @@ export const isFree = ({ holders, waiting }: LockState): boolean => holders.leng
 const same = (one: LockState, other: LockState): boolean => textOf(one) === textOf(other)
 
 /** Serializes a state in a fixed field order, because jsonb does not preserve key order. */
-const textOf = ({ holders, shared, turn, waiting, needs }: LockState): string =>
+const textOf = ({ holders, shared, turn, waiting, needs, listings }: LockState): string =>
   JSON.stringify([
     holders,
     shared,
     turn,
     waiting.map((request) => [request.node, request.shared, request.tries]),
     Object.entries(needs).sort(([one], [other]) => Number(one) - Number(other)),
+    listings.map((listing) => [listing.connection, listing.node, listing.shared]),
   ])
 
 /** An edge of the wait-for graph: on `node`, a session that holds one lock waits for another. */

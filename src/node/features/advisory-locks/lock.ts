@@ -4,12 +4,11 @@
  * @module
  */
 import type { LockId } from './lock-rows.ts'
-import type { LockState, Strength } from './lock-state.ts'
+import type { Acquirer, LockState } from './lock-state.ts'
 import type { UpcallResponder } from '../../feature-api.ts'
 
-export interface LockRequest {
+export interface LockRequest extends Acquirer {
   readonly id: LockId
-  readonly shared: boolean
   /** True for a try-lock, which does not wait for the lock. */
   readonly tries: boolean
   readonly pid: number
@@ -18,6 +17,13 @@ export interface LockRequest {
   readonly since: number
   /** Whether the request has been published to the other nodes. */
   published: boolean
+  /** Makes the backend ask for a confirmation once it has the server's lock. Resolves when that is certain. */
+  readonly requireConfirmation: () => Promise<unknown>
+}
+
+/** The request of a backend that has the server's lock, and may not use it yet. */
+export interface Confirmation extends Acquirer {
+  readonly upcall: UpcallResponder
 }
 
 export interface Lock {
@@ -26,16 +32,15 @@ export interface Lock {
   readonly requests: Set<LockRequest>
   /** Requests that were granted but may not be in pg_locks yet. */
   readonly given: Set<LockRequest>
+  readonly confirmations: Set<Confirmation>
+  /** True while a move for confirmations is committing, so that `state` may lack a listing. */
+  isConfirming: boolean
   /** When the lock was last requested, in monotonic ms. */
   askedAt: number
   /** The lock is no longer used, and will be released as if another node wanted it. */
   leaving: boolean
   /** The node keeps requesting the lock although no session waits, so that a dead holder is detected. */
   probing: boolean
-  /** The mode that the node requests for a session that is moving here with the lock (transfer.ts). */
-  expected: Strength
-  /** The node to which a session is moving with the lock. */
-  transferee: number | undefined
   /** Since when another node has been waiting for this lock while it is in use here, in ms. */
   wantedSince: number | undefined
   needs: readonly LockId[]

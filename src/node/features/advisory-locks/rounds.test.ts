@@ -16,13 +16,24 @@ async function answersTo(shared: boolean, waiting: NodeLockRequest[]): Promise<b
   lock.leaving = waiting.length === 0
   const answers: boolean[] = []
   const upcall = { answer: (granted: boolean): void => void answers.push(granted) } as UpcallResponder
-  lock.requests.add({ id, shared, tries: true, pid: 1, upcall, since: 0, published: false })
+  lock.requests.add({
+    id,
+    shared,
+    tries: true,
+    pid: 1,
+    upcall,
+    since: 0,
+    published: false,
+    connection: undefined,
+    needsListing: false,
+    requireConfirmation: () => Promise.resolve(),
+  })
   const rows: Pick<LockRows, 'users' | 'move'> = {
     users: () => Promise.resolve(new Map()),
     move: (moves) => Promise.resolve(new Map([[id, applyLockUpdate(lock.state, moves.get(id)!)]])),
   }
   const services = { changes: { at: 0 } as KeyChanges, whenApplied: () => Promise.resolve(), onMore: () => undefined }
-  await createRounds({ node, locks, now, ...services }).exchange(rows as LockRows)
+  await createRounds({ node, locks, now, isOpen: () => true, ...services }).exchange(rows as LockRows)
   return answers
 }
 

@@ -6,7 +6,7 @@
  */
 import type { NodeId, Position } from '../../../core/ids.ts'
 import type { KeyChanges } from '../../feature-api.ts'
-import { strengthOf, type LockCache } from './lock-cache.ts'
+import type { LockCache } from './lock-cache.ts'
 import {
   applyLockUpdate,
   atLeast,
@@ -14,6 +14,7 @@ import {
   hasConflictingWaiter,
   heldStrength,
   pendingRequestOf,
+  strengthOf,
   type LockUpdate,
   type Strength,
 } from './lock-state.ts'
@@ -32,6 +33,7 @@ export interface RoundsOptions {
   readonly changes: KeyChanges
   readonly whenApplied: (position: Position) => Promise<void>
   readonly now: () => number
+  readonly isOpen: NonNullable<LockUpdate['isOpen']>
   /** Requests another round. */
   readonly onMore: () => void
 }
@@ -49,8 +51,8 @@ const strongest = (all: Iterable<Strength>): Strength => {
   return most
 }
 
-const isIdle = ({ requests, given, probing, expected }: Lock): boolean =>
-  requests.size === 0 && given.size === 0 && !probing && expected === 'none'
+const isIdle = ({ requests, given, probing, confirmations }: Lock): boolean =>
+  requests.size === 0 && given.size === 0 && !probing && confirmations.size === 0
 
 export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOptions): Rounds => {
   let seen = changes.at
@@ -100,7 +102,7 @@ export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOp
       if (
         lock.requests.size === 0 &&
         !lock.probing &&
-        lock.expected === 'none' &&
+        lock.confirmations.size === 0 &&
         uses === undefined &&
         pendingRequestOf(lock.state, node) === undefined
       )
@@ -112,8 +114,9 @@ export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOp
         wants: strongest([...requests.map(strengthOf), lock.probing ? 'exclusive' : 'none']),
         tries: !lock.probing && requests.every(({ tries }) => tries),
         needs: lock.needs,
-        transferee: lock.transferee,
-        ...(lock.expected !== 'none' && { wants: lock.expected, tries: false }),
+        confirms: [...lock.confirmations],
+        requests,
+        isOpen: options.isOpen,
       }
       if (applyLockUpdate(lock.state, move) !== lock.state) moves.set(id, move)
     }
@@ -122,11 +125,16 @@ export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOp
 
   const applyMoves = async (rows: LockRows, moves: ReadonlyMap<LockId, LockUpdate>): Promise<void> => {
     const asked = [...moves.keys()].flatMap((id) => [...locks.of(id).requests])
+    // A session that was granted the lock earlier must not acquire it past the new listings.
+    const confirming = [...moves].flatMap(([id, { confirms = [] }]) => (confirms.length > 0 ? locks.of(id) : []))
+    for (const lock of confirming) lock.isConfirming = true
+    await Promise.all(confirming.flatMap(({ given }) => Array.from(given, (one) => one.requireConfirmation())))
     const states: LockStates = await rows.move(
       moves,
       [...moves.keys()].every((id) => locks.of(id).state === freeLock),
     )
     for (const request of asked) request.published = true
+    for (const lock of confirming) lock.isConfirming = false
     for (const [id, state] of states) {
       const lock = locks.of(id)
       lock.leaving = false

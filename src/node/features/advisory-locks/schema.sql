@@ -24,24 +24,31 @@ CREATE INDEX IF NOT EXISTS advisory_lock_waited ON allwrite.advisory_lock (waite
 CREATE TABLE IF NOT EXISTS allwrite.lock_beat (node integer PRIMARY KEY, beats bigint NOT NULL);
 REVOKE ALL ON allwrite.advisory_lock, allwrite.lock_beat FROM PUBLIC;
 
--- Returns NULL if no upcall is needed.
-CREATE OR REPLACE FUNCTION allwrite.ask_for_lock(space integer, key bigint, shared boolean, tries boolean) RETURNS boolean
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DROP FUNCTION IF EXISTS allwrite.ask_for_lock(integer, bigint, boolean, boolean), allwrite.lock_taken(),
+  allwrite.transfer_lock(text, integer, bigint, boolean, integer);
+
+-- Returns NULL if no upcall is needed. `guard` is a secret number for confirm_lock().
+CREATE OR REPLACE FUNCTION allwrite.ask_for_lock(space integer, key bigint, shared boolean, tries boolean, session_level boolean, guard bigint)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   -- The agent's own connections skip the upcall, including when they run statements on behalf of others.
   IF session_user = 'allwrite' OR current_setting('allwrite.advisory_locks', true) = 'node' THEN RETURN NULL; END IF;
-  RETURN allwrite.ask_agent(concat_ws(' ', 'lock', space, key, shared, tries));
+  RETURN allwrite.ask_agent(concat_ws(' ', 'lock', space, key, shared, session_level, tries, guard));
 END $$;
 
--- Tells the agent that the granted lock is now in pg_locks, or could not be acquired. Without a fixed search_path, the
--- notice would show this function's name without its schema, because "$user" is the agent's role here.
-CREATE OR REPLACE FUNCTION allwrite.lock_taken() RETURNS void
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET client_min_messages = notice AS $$
+-- Call it with the server's lock. If the agent holds `guard`, the lock's row must change before the session may use the lock. Fails with
+-- AW003 if the previous holder has taken the lock to another node.
+CREATE OR REPLACE FUNCTION allwrite.confirm_lock(space integer, key bigint, shared boolean, session_level boolean, guard bigint)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  RAISE NOTICE USING MESSAGE = 'taken', ERRCODE = '@upcallSqlState@';
+  IF (CASE WHEN allwrite.raw_pg_try_advisory_lock_shared(guard) THEN allwrite.raw_pg_advisory_unlock_shared(guard)
+           ELSE allwrite.ask_agent(concat_ws(' ', 'confirm', space, key, shared, session_level)) END) THEN RETURN true; END IF;
+  RAISE SQLSTATE 'AW003';
 END $$;
 
--- The same, and also whether the transaction now holds the lock until it ends (session/transaction/session-locks.ts).
+-- Tells the agent that the granted lock is now in pg_locks or could not be acquired, and whether the transaction holds it until it ends
+-- (session/transaction/session-locks.ts). Without a fixed search_path, the notice would show this function's name without its schema,
+-- because "$user" is the agent's role here.
 CREATE OR REPLACE FUNCTION allwrite.lock_held(is_held boolean) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET client_min_messages = notice AS $$
 BEGIN
@@ -50,8 +57,8 @@ BEGIN
     DETAIL = CASE WHEN is_held THEN 'transaction' ELSE '' END;
   RETURN true;
 END $$;
-REVOKE ALL ON FUNCTION allwrite.ask_for_lock(integer, bigint, boolean, boolean), allwrite.lock_taken(),
-  allwrite.lock_held(boolean) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.ask_for_lock(integer, bigint, boolean, boolean, boolean, bigint),
+  allwrite.confirm_lock(integer, bigint, boolean, boolean, bigint), allwrite.lock_held(boolean) FROM PUBLIC;
 
 -- Tells the agent that the session's count of a session-level lock is about to change (NULL), or by how much it has
 -- changed (session/transaction/session-locks.ts).

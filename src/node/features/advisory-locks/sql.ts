@@ -18,19 +18,23 @@ const forms = [
 const lockFunctions = ['', 'xact_'].flatMap((until) =>
   ['', '_shared'].flatMap((mode) =>
     forms.flatMap((form) =>
-      [
-        ['lock', `pg_advisory_${until}lock${mode}`],
-        ['try-lock', `pg_try_advisory_${until}lock${mode}`],
-      ].map(
-        ([file, name = '']) =>
+      [false, true].map((tries) => {
+        const name = `pg_${tries ? 'try_' : ''}advisory_${until}lock${mode}`
+        return (
           moveBuiltinSql(name, form.args) +
-          sqlFile(`features/advisory-locks/${file}.sql`, {
+          sqlFile('features/advisory-locks/lock.sql', {
             ...form,
             name,
+            mode,
+            tries: String(tries),
             shared: String(mode !== ''),
             sessionLevel: String(until === ''),
-          }),
-      ),
+            ...(tries
+              ? { type: 'boolean', success: '', result: 'taken' }
+              : { type: 'void', success: 'IS NOT NULL', result: '' }),
+          })
+        )
+      }),
     ),
   ),
 )
@@ -48,4 +52,4 @@ const unlockFunctions = ['', '_shared'].flatMap((mode) =>
 export const advisoryLocksSql =
   sqlFile('features/advisory-locks/schema.sql', { upcallSqlState, hiddenWriteState }) +
   [...lockFunctions, ...unlockFunctions].join('') +
-  sqlFile('features/advisory-locks/transfer.sql')
+  sqlFile('features/advisory-locks/takeover.sql')

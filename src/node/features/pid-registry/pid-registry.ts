@@ -145,7 +145,7 @@ export const createPidRegistry = (options: PidRegistryOptions): PidRegistry => {
     {
       table: pidRegistryTable,
       holdersSql: othersSql,
-      missedMax: missedPollsMax,
+      missedMax: () => missedPollsMax,
       async expire(run, other, heartbeat) {
         if ((await run(silentSql, [other, heartbeat])).rowCount === 1) await run(forgetSql, [other])
       },

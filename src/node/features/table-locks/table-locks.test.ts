@@ -251,6 +251,7 @@ const transact = async (cluster: Cluster, node: Node, id: NodeId, use: Use, next
         let answer: boolean | undefined
         current = {
           deferResponse: () => undefined,
+          raise: () => Promise.resolve(),
           answer: (granted) => (answer ??= granted),
           release: () => (answer ??= false),
         }

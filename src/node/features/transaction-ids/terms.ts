@@ -251,7 +251,7 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
     {
       table: lowWaterMarkTable,
       holdersSql: othersSql,
-      missedMax: missedPollsMax,
+      missedMax: () => missedPollsMax,
       expire: (run, other, heartbeat) => run(silentSql, [other, heartbeat]),
     },
     lost,

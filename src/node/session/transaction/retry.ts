@@ -8,6 +8,7 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import { timeLimit } from '../../../journal/cancel.ts'
+import { proxyRole } from '../../../login/proxy-token.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { conflictError, errorFrame } from '../protocol/errors.ts'
 import type { Conflict, NodeApi } from '../../contract.ts'
@@ -169,7 +170,8 @@ async function runAgain(
       core.out.drop()
       core.step({ kind: 'end' })
       core.request.isRetry ||= result.kind === 'conflict'
-      if (result.kind === 'conflict' && !result.isServerError) core.options.nodeApi.countRetry()
+      if (result.kind === 'conflict' && !result.isServerError && core.options.user !== proxyRole)
+        core.options.nodeApi.countRetry()
       result = await attempt().catch((thrown: unknown) => lostTo(core, thrown))
     }
     return result

@@ -18,7 +18,7 @@ function call(locks: SessionLockChanges, key: number, change?: number): void {
 
 test('locks are unchanged only if the calls on each of them cancel out', () => {
   const reports: string[] = []
-  const locks = new SessionLockChanges((report) => reports.push(report))
+  const locks = new SessionLockChanges(({ effect }) => effect && reports.push(effect))
   call(locks, 1, 1)
   call(locks, 2, -1)
   assert(!locks.isUnchanged)
@@ -29,6 +29,14 @@ test('locks are unchanged only if the calls on each of them cancel out', () => {
   assert(locks.isUnchanged)
 })
 
+test('each change of a count is reported, and so is the release of all locks', () => {
+  const changes: unknown[] = []
+  const locks = new SessionLockChanges(({ lockChange }) => lockChange && changes.push(lockChange))
+  for (const change of [1, 0, undefined, -1]) call(locks, 7, change)
+  locks.handleNotice(notice('taken 0:0:f'))
+  assert.deepEqual(changes, [{ lock: '1:7:f', by: 1 }, { lock: '1:7:f', by: -1 }, 'none'])
+})
+
 test('an interrupted call counts as a change', () => {
   const locks = new SessionLockChanges(() => undefined)
   call(locks, 1)
@@ -37,7 +45,7 @@ test('an interrupted call counts as a change', () => {
 
 test('more locks than can be tracked count as a change, and are reported once', () => {
   let reports = 0
-  const locks = new SessionLockChanges(() => reports++)
+  const locks = new SessionLockChanges(({ effect }) => effect && reports++)
   for (const change of [1, -1]) for (let key = 0; key <= trackedLocksMax; key++) call(locks, key, change)
   assert(!locks.isUnchanged)
   assert.equal(reports, 1)

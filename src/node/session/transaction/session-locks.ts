@@ -10,7 +10,7 @@
  * @module
  */
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
-import type { LockKind } from '../../../wire/pgwire/report.ts'
+import type { LockKind, Report } from '../../../wire/pgwire/report.ts'
 import { upcallSqlState } from '../../catalog/sql/builtins.ts'
 import type { BufferedOutput } from '../protocol/output-buffer.ts'
 import type { Transaction } from './state.ts'
@@ -20,7 +20,10 @@ export const trackedLocksMax = 1_000
 
 const noticeContext = 'PL/pgSQL function allwrite.lock_taken('
 
-type Reporter = (effect: 'locksChanged' | 'locksRestored' | 'externalCall') => void
+/** The name in the notice of pg_advisory_unlock_all(). */
+const allLocks = '0:0:f'
+
+type Reporter = (report: Pick<Report, 'effect' | 'lockChange'>) => void
 
 export class SessionLockChanges {
   readonly #report: Reporter
@@ -28,7 +31,7 @@ export class SessionLockChanges {
   readonly #changes = new Map<string, number>()
   #callsWithoutResult = 0
 
-  /** @param report called whenever a notice changes {@link isUnchanged}, and before each setval() */
+  /** @param report called whenever a notice changes {@link isUnchanged} or a lock's count, and before each setval() */
   constructor(report: Reporter) {
     this.#report = report
   }
@@ -42,14 +45,16 @@ export class SessionLockChanges {
   handleNotice(notice: ErrorFields): boolean {
     const { sqlState, message, where } = notice
     // No rollback undoes this change either. A replay would set the sequence back after other sessions have used it (ADR 118).
-    if (isSetvalNotice(notice)) this.#report('externalCall')
+    if (isSetvalNotice(notice)) this.#report({ effect: 'externalCall' })
     if (sqlState !== upcallSqlState || where?.startsWith(noticeContext) !== true) return false
     const [, lock, change] = message.split(' ')
     if (lock === undefined) return false
     const wasUnchanged = this.isUnchanged
     if (change === undefined) this.#callsWithoutResult++
     else if (this.#changes.size < trackedLocksMax) this.#recordResult(lock, Number(change))
-    if (this.isUnchanged !== wasUnchanged) this.#report(wasUnchanged ? 'locksChanged' : 'locksRestored')
+    if (this.isUnchanged !== wasUnchanged) this.#report({ effect: wasUnchanged ? 'locksChanged' : 'locksRestored' })
+    if (lock === allLocks) this.#report({ lockChange: 'none' })
+    else if (change !== undefined && change !== '0') this.#report({ lockChange: { lock, by: Number(change) } })
     return true
   }
 

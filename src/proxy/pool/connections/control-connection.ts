@@ -161,6 +161,11 @@ export class ControlConnection {
     this.#resolving = false
   }
 
+  /** Runs a query that may be repeated, and that sees all commits. @throws AllwriteError unavailable */
+  query(sql: string, withinMs: number): Promise<InternalResponse> {
+    return this.#ask(sql, withinMs)
+  }
+
   /** Schedules the deletion of a closed connection's row. Its outcome is not needed once any failover has finished. */
   forget(connectionId: string): void {
     this.#over.push(connectionId)

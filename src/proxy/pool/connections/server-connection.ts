@@ -341,7 +341,7 @@ export class ServerConnection {
     if (event === 'terminated') this.terminated = true
     else if (event) this.#onEvent?.(event)
     // An urgent report can overtake the responses to hidden messages.
-    if (this.exchange.isInternal && report.effect === undefined) return
+    if (this.exchange.isInternal && (report.effect ?? report.lockChange) === undefined) return
     if (report.change ?? report.effect) {
       this.backend.mayBeSeeded = true
       this.backend.statements.settingsMayChange()

@@ -1,52 +1,93 @@
 /**
- * Moves a session's LISTEN, so that its client receives each notification exactly once. All nodes deliver notifications in the same
- * order. While both connections listen, the pool sends one of its own as a marker. The client gets the old connection's
- * notifications up to the marker, and the new connection's after it.
+ * Continues a session's LISTEN on a new connection, so that its client receives each notification exactly once (ADR 119). The journal
+ * supplies those between the last mark on the old connection and the first one on the new.
  *
  * @module
  */
-import { randomBytes } from 'node:crypto'
+import { quoteIdentifier } from '../../../core/quote.ts'
+import { markChannel } from '../../../core/notification-marks.ts'
 import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
+import { restoreStateError } from '../errors.ts'
+import type { SessionContext } from '../session/context.ts'
+import { encodingName } from '../session/encoding.ts'
+import type { PooledSession } from '../session/session.ts'
+import { isMark, readNotification } from './notification-cursor.ts'
 import { run } from './state.ts'
 
-type Deliver = (frame: Buffer) => void
+/** The interval between marks, in ms. It limits how much of the journal a failover reads. */
+const markIntervalMs = 5_000
+/** How long a LISTEN waits for its first mark, in ms. Until that arrives, the session cannot leave its connection. */
+const firstMarkMsMax = 1_000
 
-const discard: Deliver = () => undefined
-/** The offset of the channel in a NotificationResponse. */
-const channelStart = 9
+const listenSql = `LISTEN ${quoteIdentifier(markChannel)}`
 
-/** Resolves when the marker arrives. The notifications before and after it go to the two functions. */
-function splitAt(marker: string, server: ServerConnection, before: Deliver, after: Deliver): Promise<void> {
-  const { promise, resolve, reject } = Promise.withResolvers<void>()
+const sendMark = async ({ context, poolKey }: PooledSession): Promise<boolean> =>
+  (await context.siblings.call('first', 'markNotifications', poolKey.database).catch(() => []))[0] === true
+
+/** Sends a mark to each database that has a listener without a recent one. Call it periodically. */
+export function renewMarks(sessions: Iterable<PooledSession>, { siblings, routes }: SessionContext): void {
+  if (routes.kind !== 'cluster') return
+  const nowMs = performance.now()
+  const databases = new Set<string>()
+  for (const { carried, poolKey } of sessions) {
+    if (carried.listens.size === 0 || nowMs < carried.cursor.markedAt + markIntervalMs) continue
+    // A session in a transaction receives no mark.
+    carried.cursor.markedAt = nowMs
+    databases.add(poolKey.database)
+  }
+  for (const database of databases) siblings.notify('first', 'markNotifications', database)
+}
+
+/** Lets the connection receive marks. @throws ConnectionLost; AllwriteError */
+export async function listenForMarks(session: PooledSession, server: ServerConnection): Promise<void> {
+  const { cursor } = session.carried
+  await run(server, listenSql)
+  if (cursor.mark !== undefined) return
+  const { promise, resolve } = Promise.withResolvers<void>()
+  const timer = setTimeout(resolve, firstMarkMsMax)
+  cursor.onMark = resolve
+  void sendMark(session).then((isSent) => isSent || resolve())
+  await promise
+  clearTimeout(timer)
+  cursor.onMark = undefined
+}
+
+/** @throws ConnectionLost; AllwriteError */
+export const stopMarks = (server: ServerConnection): Promise<unknown> => run(server, `UN${listenSql}`)
+
+/** Resolves with the connection's first mark, and collects the notifications after it. */
+function firstMarkOf(server: ServerConnection, later: Buffer[]): Promise<string> {
+  const { promise, resolve, reject } = Promise.withResolvers<string>()
   server.onceClosed(() => reject(new ConnectionLost()))
   server.onNotification = (frame) => {
-    if (frame.toString('latin1', channelStart, frame.indexOf(0, channelStart)) !== marker) return before(frame)
-    server.onNotification = after
-    resolve()
+    const notification = readNotification(frame)
+    if (!isMark(notification)) return
+    server.onNotification = (next) => later.push(next)
+    resolve(notification.payload)
   }
   return promise
 }
 
-export async function moveListens(
-  commands: readonly Buffer[],
-  from: ServerConnection,
-  to: ServerConnection,
-  deliver: Deliver,
-): Promise<void> {
-  if (commands.length === 0) return
-  const marker = `allwrite_move_${randomBytes(12).toString('hex')}`
-  const early: Buffer[] = []
-  const mark = async (): Promise<void> => {
-    for (const command of commands) await run(to, command)
-    for (const server of [from, to]) await run(server, `LISTEN ${marker}`)
-    await run(to, `BEGIN ISOLATION LEVEL READ COMMITTED, READ WRITE; NOTIFY ${marker}; COMMIT`)
+/** Call it once the node has caught up. @throws ConnectionLost; AllwriteError */
+export async function resumeListens(session: PooledSession, server: ServerConnection): Promise<void> {
+  const { carried, context, reportedParameters } = session
+  const { cursor, listens } = carried
+  if (listens.size === 0) return
+  const first = cursor.mark
+  const lost = (): Error => restoreStateError('The session may have missed notifications.')
+  if (first === undefined) throw lost()
+  const later: Buffer[] = []
+  const listen = async (): Promise<void> => {
+    for (const command of [...listens.values(), listenSql]) await run(server, command)
+    if (!(await sendMark(session))) throw lost()
   }
-  await Promise.all([
-    splitAt(marker, from, deliver, discard),
-    splitAt(marker, to, discard, (frame) => early.push(frame)),
-    mark(),
-  ])
-  for (const frame of early) deliver(frame)
-  to.onNotification = undefined
-  await run(to, `UNLISTEN ${marker}`)
+  const [last] = await Promise.all([firstMarkOf(server, later), listen()])
+  const range = { first, last, encoding: reportedParameters.get(encodingName) ?? 'UTF8' }
+  const [all] = await context.siblings.call('first', 'readNotifications', server.database, range)
+  const missed = all && cursor.missed(all, new Set(listens.keys()))
+  if (missed === undefined) throw lost()
+  for (const frame of missed) session.onAsynchronous(frame)
+  cursor.restart(last)
+  for (const frame of later) session.onAsynchronous(frame)
+  server.onNotification = undefined
 }

@@ -1,38 +1,57 @@
 /**
- * Moves a session's advisory locks, so that no other session gets one in between (node/features/advisory-locks/transfer.sql).
+ * Counts a session's advisory locks, because its server does not show the counts and may be gone when they are needed (ADR 119). Pure.
  *
  * @module
  */
-import type { ServerConnection } from '../connections/server-connection.ts'
-import { run, type HeldLock } from './state.ts'
+import type { Report } from '../../../wire/pgwire/report.ts'
 
-/** Runs one step for each lock, and returns the results in order. */
-async function step(
-  server: ServerConnection,
-  name: string,
-  locks: readonly HeldLock[],
-  argumentOf: (index: number) => number = () => 0,
-): Promise<number[]> {
-  if (locks.length === 0) return []
-  const calls = locks.map(
-    ({ id, isShared }, i) => `(allwrite.transfer_lock('${name}', ${id}, ${isShared}, ${argumentOf(i)}))`,
-  )
-  return (await run(server, `VALUES ${calls.join(', ')}`)).map(([result]) => Number(result))
-}
+type Change = NonNullable<Report['lockChange']>
 
-export async function moveLocks(
-  locks: readonly HeldLock[],
-  from: ServerConnection,
-  to: ServerConnection,
-): Promise<void> {
-  const exclusive = locks.filter(({ isShared }) => !isShared)
-  const exclusiveIds = new Set(exclusive.map(({ id }) => id))
-  const shared = locks.filter(({ id }) => !exclusiveIds.has(id))
-  await step(to, 'expect', locks)
-  await step(from, 'offer', [...exclusive, ...shared], () => to.target.node)
-  // Two nodes can hold a shared lock at once.
-  await step(to, 'confirm', shared)
-  const counts = await step(from, 'release', locks)
-  await step(to, 'confirm', exclusive)
-  await step(to, 'repeat', locks, (i) => (counts[i] ?? 1) - 1)
+/** A lock is named `space:key:shared`. */
+export class HeldLocks {
+  readonly #counts = new Map<string, number>()
+  /** The changes that no response has shown yet. If the connection is lost, a replay repeats them. */
+  #pending: Change[] = []
+
+  get isEmpty(): boolean {
+    return this.#counts.size === 0
+  }
+
+  /** The locks that the session holds if the running request commits, or if it does not. */
+  get possible(): string[] {
+    const acquired = this.#pending.flatMap((change) => (change !== 'none' && change.by > 0 ? change.lock : []))
+    return [...new Set([...this.#counts.keys(), ...acquired])]
+  }
+
+  record(change: Change): void {
+    this.#pending.push(change)
+  }
+
+  /** Call it before the client can learn of the recorded changes. Returns false if there are none. */
+  settle(): boolean {
+    if (this.#pending.length === 0) return false
+    for (const change of this.#pending.splice(0)) {
+      const count = change === 'none' ? 0 : (this.#counts.get(change.lock) ?? 0) + change.by
+      if (change === 'none') this.#counts.clear()
+      else if (count > 0) this.#counts.set(change.lock, count)
+      else this.#counts.delete(change.lock)
+    }
+    return true
+  }
+
+  rewind(): void {
+    this.#pending = []
+  }
+
+  /** Follows the server, where DISCARD ALL and C code change locks without a report. */
+  reconcile(held: ReadonlySet<string>): void {
+    for (const lock of this.#counts.keys()) if (!held.has(lock)) this.#counts.delete(lock)
+    for (const lock of held) this.#counts.getOrInsert(lock, 1)
+  }
+
+  /** Returns the statement that acquires the locks on a new connection (node/features/advisory-locks/takeover.sql). */
+  resumeSql(connections: readonly string[]): string {
+    const [locks, counts] = [[...this.#counts.keys()], [...this.#counts.values()]]
+    return `SELECT allwrite.resume_locks('${connections.join()}', '{${locks.join()}}', '{${counts.join()}}')`
+  }
 }

@@ -6,43 +6,36 @@
 import type { InternalResponse } from '../connections/responses.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
 import { restoreStateError } from '../errors.ts'
+import { askPastCancels } from '../session/read-state.ts'
 
-export interface HeldLock {
-  /** The lock's space and key, as SQL arguments. */
-  readonly id: string
-  readonly isShared: boolean
-}
+/** Commands in the client's encoding, by what they create. */
+export type Commands = ReadonlyMap<string, Buffer>
 
 export interface MovableState {
-  /** Commands, in the client's encoding. */
-  readonly listens: readonly Buffer[]
-  readonly prepares: readonly { readonly command: Buffer; readonly identity: string }[]
-  readonly locks: readonly HeldLock[]
-  /** Equal on two connections that have the same state. */
-  readonly identities: readonly string[]
+  readonly listens: Commands
+  readonly prepares: Commands
+  readonly locks: ReadonlySet<string>
 }
+
+export const noMovableState: MovableState = { listens: new Map(), prepares: new Map(), locks: new Set() }
 
 /** Runs one of the pool's own statements. @throws ConnectionLost; AllwriteError if it fails */
 export async function run(server: ServerConnection, sql: string | Buffer): Promise<InternalResponse['rows']> {
-  const { error, rows } = await (typeof sql === 'string' ? server.runInternal(sql) : server.runSingle(sql))
+  const { error, rows } = await (typeof sql === 'string' ? askPastCancels(server, sql) : server.runSingle(sql))
   if (error) throw restoreStateError(error.message)
   return rows
 }
 
-type Row = InternalResponse['rows'][number]
-const commandOf = ([, hex]: Row): Buffer => Buffer.from(hex ?? '', 'hex')
-const identityOf = ([kind, , identity]: Row): string => `${kind} ${identity}`
+const bytesOf = (hex: string | null | undefined): Buffer => Buffer.from(hex ?? '', 'hex')
 
 export async function readMovableState(server: ServerConnection): Promise<MovableState> {
   const rows = await run(server, 'SELECT * FROM allwrite.movable_state()')
   const of = (wanted: string) => rows.filter(([kind]) => kind === wanted)
+  const commandsOf = (kind: string): Commands =>
+    new Map(of(kind).map(([, command, identity]) => [bytesOf(identity).toString('latin1'), bytesOf(command)]))
   return {
-    listens: of('listen').map(commandOf),
-    prepares: of('prepare').map((row) => ({ command: commandOf(row), identity: identityOf(row) })),
-    locks: of('lock').map(([, id, identity]) => ({
-      id: id ?? '',
-      isShared: identity?.endsWith(' ShareLock') === true,
-    })),
-    identities: rows.map(identityOf).toSorted(),
+    listens: commandsOf('listen'),
+    prepares: commandsOf('prepare'),
+    locks: new Set(of('lock').map(([, lock]) => lock ?? '')),
   }
 }

@@ -106,11 +106,11 @@ test('if a node hangs in the middle of an announced response, no row is sent twi
 })
 
 test('a session does not become pinned to a node that the pool is leaving', async () => {
-  await using run = await leaveDuring('PIN LISTEN', silent)
+  await using run = await leaveDuring('PIN temporary objects', silent)
   // The fence succeeds only after many round trips, so node 1 responds first.
   let attempts = 0
   run.fakes.node(2).ownScript = (text) => (/close_connections/.test(text) && attempts++ < 20 ? 'conflict' : undefined)
-  await run.client.query('PIN LISTEN')
+  await run.client.query('PIN temporary objects')
   await run.client.query('INSERT x')
   equal(run.fakes.node(2).texts.includes('INSERT x'), true)
 })
@@ -118,15 +118,15 @@ test('a session does not become pinned to a node that the pool is leaving', asyn
 test('if the request of a pinned session has not committed, the error names the pin', async () => {
   await using run = await leaveDuring('INSERT x', silent, () => 'die')
   run.client.on('error', () => undefined)
-  await run.client.query('PIN LISTEN')
-  await rejects(run.client.query('INSERT x'), { code: '57P01', detail: /pinned by: LISTEN/ })
+  await run.client.query('PIN temporary objects')
+  await rejects(run.client.query('INSERT x'), { code: '57P01', detail: /pinned by: temporary objects/ })
   deepEqual(run.fakes.cluster.ledger, [])
 })
 
 test('a pinned session learns that its COMMIT has succeeded before it ends', async () => {
   await using run = await leaveDuring('COMMIT', silent, () => 'die after')
   const ended = new Promise((_, reject) => run.client.on('error', reject))
-  for (const text of ['PIN LISTEN', 'BEGIN', 'INSERT x']) await run.client.query(text)
+  for (const text of ['PIN temporary objects', 'BEGIN', 'INSERT x']) await run.client.query(text)
   const [{ command }] = await Promise.all([run.client.query('COMMIT'), rejects(ended, { code: '57P01' })])
   equal(command, 'COMMIT')
   deepEqual(run.fakes.cluster.ledger, ['x'])

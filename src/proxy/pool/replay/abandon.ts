@@ -17,7 +17,13 @@ export async function abandonConnection(session: PooledSession, server: ServerCo
   const { request } = session.transaction
   if ((server.hasStalled && session.status === Status.open) || session.transaction.lockRequest)
     session.transaction.endLockRecovery ??= session.context.lockRecovery.begin(server.database)
-  if (request === undefined || session.transaction.ended || session.pinned || !server.busy) return server.destroy()
+  // If the node recovers, its waiters must find the session's locks parked.
+  if (session.idle && session.server === server && session.canLeaveServer) {
+    session.dropServer()
+    return session.wake()
+  }
+  if (request === undefined || session.transaction.ended || !session.canLeaveServer || !server.busy)
+    return server.destroy()
   // The pool can build the response to a COMMIT itself, so waiting for it would only delay the failover.
   if (isOnlyCommit(request, session)) return server.destroy()
   // If the session continued now, it could create state that cannot be moved to another node.

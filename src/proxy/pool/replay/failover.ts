@@ -14,12 +14,14 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../../core/errors.ts'
 import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
-import { borrowConnection, whileWaiting } from '../session/borrow.ts'
+import { immovablePins } from '../move/mobility.ts'
+import { reconnect } from '../move/resume.ts'
+import { whileWaiting } from '../session/borrow.ts'
 import { sqlOfFrame } from '../routing/frame-sql.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { frontend, isCopy } from '../session/frames.ts'
 import { ReplayComparison, summaryOf, type NoReplayReason, type RecordedRequest } from './recording.ts'
-import { locksLost, lose, openFailed } from './lost-transaction.ts'
+import { lose, openFailed } from './lost-transaction.ts'
 import { reportCommitted } from './committed.ts'
 import { showOnWriteNode } from './show-commit.ts'
 import { Restorer } from './restorer.ts'
@@ -45,6 +47,8 @@ const lossesMax = 5
  * machine after another, with the agent as the victim.
  */
 const lossesOfRequestMax = 1
+
+const lockWaitText = /^\s*select\s+(?:pg_catalog\.)?pg_advisory_(?:xact_)?lock(?:_shared)?\s*\([^;]*\)[\w\s"]*;?\s*$/i
 
 const differsError = (): AllwriteError =>
   new AllwriteError('conflict', 'could not continue the transaction on another node', {
@@ -116,7 +120,9 @@ const isSameFailure = ({ transaction: { lastLoss } }: PooledSession, server: Ser
 
 /** Returns the error that ends a session which cannot continue on another connection. */
 function whyUnrecoverable(session: PooledSession): AllwriteError | undefined {
-  if (session.pinned) return pinnedLostError(session.state.pins)
+  const pins = immovablePins(session)
+  if (pins.length > 0) return pinnedLostError(pins)
+  if (session.idle) return undefined
   if (!session.context.settings.replay) return nodeLostError()
   const { mayHaveCommittedState, recording, request } = session.transaction
   // If the client has not received the tag of a COMMIT, `decide` determines its outcome.
@@ -131,36 +137,34 @@ export async function recoverSession(session: PooledSession): Promise<void> {
   const { server } = session
   const { request, hasChangedLocks } = session.transaction
   if (server === undefined) return
-  session.server = undefined
-  server.borrower = undefined
-  session.router.lost()
+  const isEnded = server.terminated || isOwnReason(server.fatal)
+  session.dropServer(!isEnded)
   const { counts } = session.context
-  if (server.terminated || isOwnReason(server.fatal)) throw new SessionEnd(server.fatal)
+  if (isEnded) throw new SessionEnd(server.fatal)
   counts.lost++
-  if (session.idle && !session.pinned) return
   const fatal = whyUnrecoverable(session)
   if (fatal) {
     await reportIfCommitted(session, server)
     throw new SessionEnd(errorFrame(fatal, 'FATAL'))
   }
+  if (session.idle) return
   // An abandoned transaction block has nothing to replay. Its client has received the error, or the error is pending.
   if (request === undefined && session.status === Status.failed && session.transaction.recording.lost) {
-    if (hasChangedLocks) throw locksLost()
     session.transaction.lostError ??= notReplayableError(session.transaction.recording.noReplayReason)
     session.transaction.comparison = undefined
     return openFailed(session)
   }
   if (session.transaction.lockRequest && mayRecoverLocks(session))
     session.transaction.endLockRecovery ??= session.context.lockRecovery.begin(server.database)
-  // A planned move ends the wait for an advisory lock, however often it recurs (ADR 97).
+  // A standby worker may wait for its leader's lock through any number of failures and moves (ADR 97).
+  const isWaiter = request !== undefined && isOnly(lockWaitText, request, session)
   const isMoved = server.isLeaving || (hasChangedLocks && isTermination(server.fatal))
-  const isCounted = !isMoved && !isSameFailure(session, server)
+  const isCounted = !isWaiter && !isMoved && !isSameFailure(session, server)
   session.transaction.losses = isCounted ? session.transaction.losses + 1 : Math.max(session.transaction.losses, 1)
   if (isCounted) session.transaction.lastLoss = { node: server.target.node, at: performance.now() }
   if (request && isCounted && !server.hasStalled) request.losses++
   const found = await cancellable(session, (signal) => decide(session, server, signal))
   if (found instanceof AllwriteError) await lose(session, found)
-  else if (found === 'committed' && hasChangedLocks) throw locksLost()
   else if (found === 'open' && (await replayTransaction(session))) counts.replayed++
 }
 
@@ -191,7 +195,7 @@ async function decide(
   session.transaction.changes.clear()
   session.state.sequences.rewind()
   signal.throwIfAborted()
-  await borrowConnection(session)
+  await reconnect(session)
   return 'open'
 }
 
@@ -229,6 +233,7 @@ async function reportIfCommitted(session: PooledSession, server: ServerConnectio
   if (count <= countedBefore) return false
   await showOnWriteNode(session)
   session.context.counts.committed++
+  session.carried.locks.settle()
   reportCommitted(session, server, request, count)
   return true
 }
@@ -338,7 +343,7 @@ async function moveTransaction(session: PooledSession, server: ServerConnection)
 async function replayOnNextConnection(session: PooledSession): Promise<void> {
   session.transaction.changes.clear()
   session.state.sequences.rewind()
-  const failure = await cancellable(session, () => borrowConnection(session) ?? Promise.resolve())
+  const failure = await cancellable(session, () => reconnect(session))
   if (failure) await lose(session, failure)
   else await replayTransaction(session)
 }

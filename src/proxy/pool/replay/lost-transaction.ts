@@ -20,7 +20,8 @@ import {
 import { sqlOfFrame } from '../routing/frame-sql.ts'
 import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
 import { errorFrame, pinnedLostError, readyFrame, restoreStateError, stateLostError } from '../errors.ts'
-import { borrowConnection } from '../session/borrow.ts'
+import { lockPin } from '../move/mobility.ts'
+import { reconnect, requireMovable } from '../move/resume.ts'
 import { SessionEnd } from '../session/context.ts'
 import { ClientView } from '../session/client-view.ts'
 import { encodingName } from '../session/encoding.ts'
@@ -32,10 +33,6 @@ import { keyOf, sqlOf, type Statement } from '../statements/statements.ts'
 import { endsTransaction } from './request-summary.ts'
 import { summaryOf, type RecordedRequest } from './recording.ts'
 import { Refusal } from '../session/refusal.ts'
-
-/** Ends a session whose locks are not as its client knows them. After a mere error, the client would still rely on them. */
-export const locksLost = (): SessionEnd =>
-  new SessionEnd(errorFrame(pinnedLostError(['a session-level advisory lock']), 'FATAL'))
 
 /**
  * Aborts the transaction and reports the error. If the client is in an explicit transaction, it is left in a failed
@@ -50,14 +47,16 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
   const knownStatus = session.status === Status.failed ? Status.failed : Status.open
   session.context.counts.differed++
   session.transaction.comparison = undefined
-  if (session.transaction.hasChangedLocks) throw locksLost()
+  // After an error, the client would not know which of the request's locks it has.
+  if (request && session.transaction.hasChangedLocks && session.transaction.lockChangeRequest === request)
+    throw new SessionEnd(errorFrame(pinnedLostError([lockPin]), 'FATAL'))
   const isReady =
     server?.lost === false && !server.busy && request !== undefined && server.exchange.protocol.phase === 'ready'
   const rollbackResponse = request && restOfRollback(session, request)
   const keepsServer = isReady && !rollbackResponse && !session.partOpen && session.hasStateOnServer
   if (!keepsServer) {
     session.dropServer()
-    if (state.pins.size > 0) throw new SessionEnd(errorFrame(pinnedLostError(state.pins), 'FATAL'))
+    if (session.parked === undefined) requireMovable(session)
   }
   state.statements.endTransaction()
   for (const [name, value] of session.transaction.parametersBefore ?? [])
@@ -237,7 +236,7 @@ function answerWithoutError(session: PooledSession, { type, bytes }: ClientFrame
 
 /** Opens a failed transaction to replace the one that was lost. @throws ConnectionLost, NoNode, AllwriteError */
 export async function openFailed(session: PooledSession): Promise<void> {
-  if (session.server === undefined) await borrowConnection(session)
+  if (session.server === undefined) await reconnect(session)
   const { server } = session
   if (server === undefined) throw new ConnectionLost()
   const [, failed] = await Promise.all([server.runInternal('BEGIN'), server.runInternal('SELECT 1 / 0')])

@@ -8,9 +8,10 @@ import { commandComplete } from '../../../wire/pgwire/messages.ts'
 import { fakeCluster, fakePool, password } from '../testing/fake-node.ts'
 import { openPool } from '../../testing/standalone.ts'
 
-const lockReports: Record<string, NonNullable<Report['effect']>[]> = {
-  'CALL lock()': ['locksChanged'],
-  'CALL lock_and_unlock()': ['locksChanged', 'locksRestored'],
+const locked: Report[] = [{ effect: 'locksChanged' }, { lockChange: { lock: '1:7:f', by: 1 } }]
+const lockReports: Record<string, Report[]> = {
+  'CALL lock()': locked,
+  'CALL lock_and_unlock()': [...locked, { effect: 'locksRestored' }, { lockChange: { lock: '1:7:f', by: -1 } }],
 }
 
 /** Starts two nodes, a pool and a client. The client's node dies at the statement `fatal`, once. */
@@ -21,7 +22,7 @@ async function begin(fatal: string, when: 'before it' | 'after its commit' = 'be
     fakes.node(number).script = (text, session) => {
       if (text === 'ROLLBACK TO s')
         return errorResponse({ severity: 'ERROR', sqlState: '3B001', message: 'no savepoint' })
-      const reports = lockReports[text]?.map((effect) => reportMessage({ effect }))
+      const reports = lockReports[text]?.map(reportMessage)
       if (reports) return Buffer.concat([...reports, commandComplete('CALL')])
       if (text === 'CALL code()') return Buffer.concat([reportMessage({ change: 'code' }), commandComplete('CALL')])
       if (text === 'SLOW') return errorResponse({ severity: 'ERROR', sqlState: '57014', message: 'cancelled' })
@@ -43,6 +44,7 @@ async function begin(fatal: string, when: 'before it' | 'after its commit' = 'be
   client.on('error', () => undefined)
   await client.connect()
   return {
+    fakes,
     ledger: fakes.cluster.ledger,
     client,
     [Symbol.asyncDispose]: async () => {
@@ -110,10 +112,12 @@ test('a transaction with a cancelled statement is not replayed, and its lost sav
   await client.query('ROLLBACK')
 })
 
-test('a session ends if it loses a session-level advisory lock that its transaction has acquired', async () => {
+test('a transaction that has acquired a session-level advisory lock fails, and its session keeps the lock', async () => {
   await using bench = await begin('INSERT a')
   for (const sql of ['BEGIN', 'CALL lock()', 'CALL lock_and_unlock()']) await bench.client.query(sql)
-  await rejects(bench.client.query('INSERT a'), { code: '57P01', detail: /advisory lock/ })
+  await rejects(bench.client.query('INSERT a'), { code: '40001', detail: /advisory lock/ })
+  await bench.client.query('ROLLBACK')
+  equal(bench.fakes.node(2).texts.filter((text) => /resume_locks\('\w+', '\{1:7:f\}', '\{1\}'/.test(text)).length, 1)
 })
 
 test('a transaction fails over if its statement has released the advisory lock that it acquired', async () => {

@@ -176,7 +176,7 @@ class StartGate {
   }
 }
 
-const requestOf = (session: PooledSession, gate: StartGate | undefined): BorrowRequest => {
+export const requestOf = (session: PooledSession, gate?: StartGate): BorrowRequest => {
   const { poolKey, currentNode, last, context } = session
   const node = assignedNode(session)
   const isDisplaced = session.transaction.losses > 0 || (last?.lost === true && last.target.node !== node)
@@ -223,6 +223,7 @@ export function adopt(session: PooledSession, server: ServerConnection): void {
   }
   session.server = server
   session.node = server.target.node
+  session.carried.isKnown = server.reportsTraces
   if (
     assignedNode(session) === undefined ||
     (session.router.isBalanced && session.transaction.conflicts.exporter !== undefined)

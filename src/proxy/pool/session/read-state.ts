@@ -34,7 +34,7 @@ const searchesMax = 2
 const triesMax = 10
 
 /** A cancel may come after the statement that it was meant for has ended. */
-async function askPastCancels(server: ServerConnection, sql: string): Promise<InternalResponse> {
+export async function askPastCancels(server: ServerConnection, sql: string): Promise<InternalResponse> {
   for (let tries = 1; ; tries++) {
     const answer = await server.runInternal(sql)
     if (!answer.error || !isCancel(answer.error) || tries === triesMax) return answer
@@ -85,15 +85,6 @@ export async function recordInitialSettings(server: ServerConnection, initQuery:
 export async function readSequenceValues(server: ServerConnection, { sequences }: SessionState): Promise<void> {
   const [report] = (await askPastCancels(server, sequences.query)).rows[0] ?? []
   if (report) sequences.record(report)
-}
-
-/** Reading the whole state takes several times as long as the lock function itself. */
-async function refreshLockPin(server: ServerConnection, state: SessionState): Promise<void> {
-  const { rows, error } = await askPastCancels(server, 'SELECT allwrite.holds_advisory_lock()')
-  if (error) throw restoreStateError(error.message)
-  const pins = new Set(state.pins).add('a session-level advisory lock')
-  if (rows[0]?.[0] === 'f') pins.delete('a session-level advisory lock')
-  state.pins = pins
 }
 
 /** Runs a query for the names of settings. @throws as {@link refreshSessionState} */
@@ -162,8 +153,6 @@ interface RefreshedSession {
 /** Updates the session's state and the connection's. @throws ConnectionLost; AllwriteError if the state cannot be read */
 export async function refreshSessionState(server: ServerConnection, session: RefreshedSession): Promise<void> {
   const { state, changes, poolKey } = session
-  if (changes.has('locks') && [...changes].every((what) => what === 'locks' || what === 'locksChanged'))
-    return refreshLockPin(server, state)
   const named = [...changes].flatMap((what) => (what.startsWith('setting ') ? [what.slice('setting '.length)] : []))
   for (const name of [...named, ...server.backend.initial.keys()]) if (name.includes('.')) state.customNames.add(name)
   state.seeded ||= named.includes('seed')

@@ -22,6 +22,7 @@ import { importBytesMax, recordedBytesMax } from '../replay/recording.ts'
 import { borrowConnection, resumeParkedConnection } from './borrow.ts'
 import { failMismatchedReplay, replayAfterConflict, moveTransactionStart, recoverSession } from '../replay/failover.ts'
 import { followWriteNode } from '../move/move.ts'
+import { resumeSession } from '../move/resume.ts'
 import { reportLostTransaction } from '../replay/lost-transaction.ts'
 import { frontend, isCopy, lastTypeOf } from './frames.ts'
 import { ClientView } from './client-view.ts'
@@ -75,7 +76,7 @@ function takeSteps(session: PooledSession): Promise<void> {
     }
     const fail = (thrown: Error): void => {
       // The next step sees the lost connection and handles it.
-      if (thrown instanceof ConnectionLost && session.server?.lost === true) resume()
+      if (thrown instanceof ConnectionLost && (session.server?.lost === true || session.carried.suspension)) resume()
       else reject(thrown)
     }
     resume()
@@ -93,6 +94,7 @@ function step(session: PooledSession): Pending | 'idle' | 'end' {
   if (session.transaction.ended) return session.endTransaction()
   if (server?.lost) return recoverSession(session)
   if (server === undefined && session.parked) return resumeParkedConnection(session, session.parked)
+  if (session.carried.suspension) return resumeBetweenRequests(session)
   if (server && (server.blocked || server.exchange.awaitsReady)) return 'idle'
   if (server && session.transaction.conflicts.isHiding) {
     // The replay starts at ReadyForQuery. A client sends no Sync while it waits after a Flush, or sends COPY data.
@@ -114,6 +116,12 @@ function step(session: PooledSession): Pending | 'idle' | 'end' {
   }
   session.poolKey.traffic.received += frame.bytes.length
   return frame.type === frontend.terminate ? 'end' : handle(session, frame)
+}
+
+/** The transactions that have lost row locks go first (ADR 106). */
+async function resumeBetweenRequests(session: PooledSession): Promise<void> {
+  await resumeSession(session)
+  await session.context.lockRecovery.finished(session.poolKey.database)
 }
 
 function handle(session: PooledSession, frame: ClientFrame): Pending {

@@ -16,13 +16,15 @@ import { sendCancelRequest } from '../cancels.ts'
 import { ClientInput, type ClientFrame } from '../../../login/client-input.ts'
 import { ClientOutput } from '../../../login/client-output.ts'
 import type { CurrentNode, PoolKey } from '../connections/connections.ts'
-import { pinsOf } from '../move/mobility.ts'
+import { CarriedState } from '../move/carried.ts'
+import { immovablePins, pinsOf } from '../move/mobility.ts'
+import { readNotification } from '../move/notification-cursor.ts'
 import { SessionRouter } from '../routing/router.ts'
 import { errorFrame, readyFrame, restoreStateError, stateLostError, terminatedError } from '../errors.ts'
 import { RequestForwarder } from './forward.ts'
 import { mayReadData } from './frames.ts'
 import type { ClientView } from './client-view.ts'
-import { Transaction } from './transaction.ts'
+import { isLockChange, Transaction, type Change } from './transaction.ts'
 import { summaryOf, TrailingNotices } from '../replay/recording.ts'
 import { prepareBackend } from '../statements/restore.ts'
 import { keyOf } from '../statements/statements.ts'
@@ -84,6 +86,7 @@ export class PooledSession implements Borrower {
   /** The asynchronous messages that wait for the end of that one. A replay produces them before it continues the message. */
   #postponed: Buffer[] | undefined
   readonly router: SessionRouter = new SessionRouter(this)
+  readonly carried: CarriedState = new CarriedState(this)
   readonly admission: SessionAdmission
   readonly slice = new TimeSlice()
   /** The `performance.now()` times at which the session opened, last became idle, and started its last request. */
@@ -146,6 +149,11 @@ export class PooledSession implements Borrower {
     return this.state.pins.size > 0 || this.parked !== undefined
   }
 
+  /** True if the session can do without its connection. */
+  get canLeaveServer(): boolean {
+    return immovablePins(this).length === 0
+  }
+
   /** True if the session's connection may have state that a rollback does not remove. */
   get hasStateOnServer(): boolean {
     return this.state.pins.size > 0 || this.transaction.changes.size > 0
@@ -157,7 +165,7 @@ export class PooledSession implements Borrower {
   }
 
   get mayHoldLocks(): boolean {
-    return !this.transaction.ended && !(this.pinned && this.idle)
+    return !this.transaction.ended && (!this.idle || this.canLeaveServer)
   }
 
   /** True if the recorded requests may already have committed a transaction, as a procedure or a long SQL string can. */
@@ -186,7 +194,9 @@ export class PooledSession implements Borrower {
 
   /** True if the transaction may have changed the session's state. */
   get mayHaveChangedState(): boolean {
-    return [...this.transaction.changes].some((what) => what !== 'incidental' || this.poolKey.codeChangesSessions)
+    const isUnknown = (what: Change): boolean =>
+      what === 'incidental' ? this.poolKey.codeChangesSessions : !(isLockChange(what) && this.carried.isKnown)
+    return this.transaction.changes.values().some(isUnknown)
   }
 
   /** True if the session is waiting for a client request outside a transaction. */
@@ -226,6 +236,7 @@ export class PooledSession implements Borrower {
   onResponse(type: number, buffer: Buffer, start: number, end: number, part: number): void {
     if (type === backendType.ready) return this.#ready(buffer[end - 1] ?? 0, buffer, start, end)
     const { transaction } = this
+    if (resultTypes.has(type) && this.carried.locks.settle()) transaction.lockChangeRequest = transaction.request
     // The client now relies on the lock. A replay would acquire it twice, or after another session has held it.
     if (transaction.hasChangedLocks && resultTypes.has(type)) transaction.recording.forbid('advisory lock')
     if (transaction.unreportedLock && type !== backendType.error && resultTypes.has(type)) transaction.recordResult()
@@ -276,6 +287,7 @@ export class PooledSession implements Borrower {
       if (before && old !== undefined && !before.has(name)) before.set(name, old)
       this.reportedParameters.set(name, value)
     } else if (frame[0] === backendType.notice && !this.#isNewNotice(frame)) return
+    else if (frame[0] === backendType.notification && !this.carried.cursor.record(readNotification(frame))) return
     if (this.partOpen) (this.#postponed ??= []).push(frame)
     else this.output.push(frame)
   }
@@ -289,6 +301,7 @@ export class PooledSession implements Borrower {
 
   onReport(report: Report): void {
     this.transaction.recordReport(report)
+    if (report.lockChange !== undefined) this.carried.locks.record(report.lockChange)
     if (report.cpuMs !== undefined) this.admission.measured(report.cpuMs)
     if (report.change === 'discard sequences') this.state.sequences.forget()
     if (report.sequenceValues !== undefined) this.state.sequences.record(report.sequenceValues)
@@ -464,7 +477,7 @@ export class PooledSession implements Borrower {
     const { traffic } = this.poolKey
     traffic.transactions++
     traffic.transactionUs += (now - beganAt) * 1000
-    server.reportPins(pinsOf(this.state, this.context.routes.kind))
+    server.reportPins(pinsOf(this))
     if (this.state.pins.size === 0) {
       this.server = undefined
       if (server.backend.lastUser === this) this.last = server
@@ -490,8 +503,12 @@ export class PooledSession implements Borrower {
   }
 
   async #readState(server: ServerConnection): Promise<void> {
-    const { state, poolKey } = this
-    const { changes } = this.transaction
+    const { state, poolKey, carried } = this
+    const { changes, hasFailedRequest } = this.transaction
+    carried.locks.settle()
+    // The agent has reported each lock function that has returned.
+    if (carried.isKnown && !hasFailedRequest && !this.parked && changes.values().every(isLockChange))
+      return carried.updateLockPin()
     await refreshSessionState(server, {
       state,
       changes,
@@ -503,6 +520,7 @@ export class PooledSession implements Borrower {
       const error = restoreStateError('A transaction that imported a snapshot left state on a second connection.')
       throw new SessionEnd(errorFrame(error, 'FATAL'))
     }
+    await carried.refresh(server)
     // RESET ALL clears the stored sequence values, which must survive it. DISCARD SEQUENCES keeps them, but must not.
     if (server.backend.sequenceValues !== '' && (changes.has('setting all') || changes.has('discard sequences'))) {
       server.backend.sequenceValues = undefined
@@ -578,7 +596,8 @@ export class PooledSession implements Borrower {
 
   /** Releases the session's resources when it ends. */
   leave(): void {
-    this.dropServer()
+    this.dropServer(this.server?.lost === true && this.killed === undefined)
+    void this.carried.release()
     this.parked?.server.destroy()
     this.admission.end()
     this.transaction.endLockRecovery?.()
@@ -586,13 +605,17 @@ export class PooledSession implements Borrower {
     this.#settled?.leave()
   }
 
-  /** Closes the server connection, which rolls back any open transaction. */
-  dropServer(): void {
+  /**
+   * Closes the server connection, which rolls back any open transaction.
+   * @param keepsState false if its node may release the session's locks
+   */
+  dropServer(keepsState = true): void {
     const { server } = this
     this.server = undefined
     if (!server) return
     this.router.lost()
     server.borrower = undefined
-    server.destroy()
+    if (keepsState) this.carried.suspend(server, this.transaction.request !== undefined)
+    else server.destroy()
   }
 }

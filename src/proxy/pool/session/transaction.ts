@@ -10,6 +10,8 @@ import { Recording, type RecordedRequest, type ReplayComparison } from '../repla
 
 export type Change = SessionChange | 'procedure' | 'locksChanged'
 
+export const isLockChange = (change: Change): boolean => change === 'locks' || change === 'locksChanged'
+
 export class Transaction {
   /** The `performance.now()` time of its first request. */
   beganAt = 0
@@ -39,6 +41,8 @@ export class Transaction {
   unreportedLock: LockKind | undefined
   /** The last request that has shown the client a row or table lock. */
   lockRequest: RecordedRequest | undefined
+  /** The last request that has shown the client a change of its session-level advisory locks. */
+  lockChangeRequest: RecordedRequest | undefined
   /** True if it has run code that may act outside the database. */
   hasExternalCode = false
   /** Set if other transactions wait for its replay. */

@@ -1,0 +1,26 @@
+/** The steps with which a pool takes a session's advisory locks to another node (takeover.ts, proxy/pool/move/locks.ts). */
+
+-- `claims` has one word for each session.
+CREATE OR REPLACE FUNCTION allwrite.park_locks(claims text) RETURNS void
+LANGUAGE plpgsql VOLATILE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  -- User code may run on the agent's connections, which get no response to an upcall.
+  IF session_user <> 'allwrite' THEN PERFORM allwrite.ask_agent('park ' || claims); END IF;
+END $$;
+
+-- The backend acquires the server's locks first, so that the node's waiters queue behind it. The timeout covers a previous backend
+-- on this server that is still exiting. Each lock is `space:key:shared`, and is acquired `counts` times.
+CREATE OR REPLACE FUNCTION allwrite.resume_locks(connections text, locks text[], counts integer[]) RETURNS void
+LANGUAGE plpgsql VOLATILE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '3s' AS $$
+DECLARE one record;
+BEGIN
+  IF session_user <> 'allwrite' THEN
+    FOR one IN SELECT string_to_array(l.name, ':') AS part FROM unnest(locks, counts) l (name, count), generate_series(1, l.count) LOOP
+      EXECUTE format('SELECT allwrite.raw_pg_advisory_lock%s(%s)', CASE WHEN one.part[3]::boolean THEN '_shared' END,
+        CASE one.part[1] WHEN '1' THEN '$1' ELSE '($1 >> 32)::integer, $1::bit(32)::integer' END) USING one.part[2]::bigint;
+    END LOOP;
+    IF allwrite.ask_agent(format('resume %s=%s', connections, array_to_string(locks, ','))) THEN RETURN; END IF;
+    PERFORM allwrite.raw_pg_advisory_unlock_all();
+  END IF;
+  RAISE EXCEPTION 'another session may have held its advisory locks' USING ERRCODE = '55P03';
+END $$;

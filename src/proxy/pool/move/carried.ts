@@ -1,0 +1,107 @@
+/**
+ * The pool's copy of the state that pins a session, but that it can take to another connection: advisory locks, LISTEN and PREPARE
+ * (ADR 119). The copy is current whenever the client has a response, so the old connection is not needed.
+ *
+ * @module
+ */
+import { markChannel } from '../../../core/notification-marks.ts'
+import type { ServerConnection } from '../connections/server-connection.ts'
+import type { PooledSession } from '../session/session.ts'
+import { listenForMarks, stopMarks } from './listens.ts'
+import { HeldLocks } from './locks.ts'
+import { carriedPins, lockPin } from './mobility.ts'
+import { NotificationCursor } from './notification-cursor.ts'
+import { noMovableState, readMovableState, type Commands } from './state.ts'
+
+/** Lasts from the loss of a session's connection until another one has its state. */
+export interface Suspension {
+  /** The IDs of the connections under which the cluster may list its locks. */
+  readonly connections: readonly string[]
+  /** Resolves with the `performance.now()` time at which its locks were parked, if they were. Never rejects. */
+  readonly parking: Promise<number | undefined>
+  /** Resolves to false if one of those connections may still commit. Never rejects. */
+  readonly fencing: Promise<boolean>
+}
+
+export class CarriedState {
+  readonly #session: PooledSession
+  readonly locks = new HeldLocks()
+  readonly cursor = new NotificationCursor()
+  listens: Commands = noMovableState.listens
+  prepares: Commands = noMovableState.prepares
+  /** False on an agent of release 0.5.0, which does not report this state. */
+  isKnown = true
+  suspension: Suspension | undefined
+
+  constructor(session: PooledSession) {
+    this.#session = session
+  }
+
+  get isEmpty(): boolean {
+    return this.locks.isEmpty && this.listens.size === 0 && this.prepares.size === 0
+  }
+
+  /** Makes the session's pins agree with its counted locks. */
+  updateLockPin(): void {
+    const { state } = this.#session
+    const others = [...state.pins].filter((pin) => pin !== lockPin)
+    state.pins = new Set(this.locks.isEmpty ? others : [...others, lockPin])
+  }
+
+  /** Call it after the session's pins have been read. @throws ConnectionLost; AllwriteError if the state cannot be read */
+  async refresh(server: ServerConnection): Promise<void> {
+    const session = this.#session
+    if (!this.isKnown || session.parked) return
+    const isPinned = !carriedPins.isDisjointFrom(session.state.pins)
+    if (!isPinned && this.isEmpty) return
+    const { listens, prepares, locks } = await readMovableState(server)
+    const channels = new Map([...listens].filter(([channel]) => channel !== markChannel))
+    const hasNewChannel = channels.keys().some((channel) => !this.listens.has(channel))
+    for (const channel of this.listens.keys()) if (!channels.has(channel)) this.cursor.unlisten(channel)
+    if (hasNewChannel || channels.size === 0) this.cursor.restart()
+    this.locks.reconcile(locks)
+    this.listens = channels
+    this.prepares = prepares
+    if (session.context.routes.kind !== 'cluster') return
+    if (channels.size === 0 && listens.has(markChannel)) await stopMarks(server)
+    else if (hasNewChannel || (channels.size > 0 && !listens.has(markChannel))) await listenForMarks(session, server)
+  }
+
+  /**
+   * Call it when the session loses or leaves its connection. Closes that once no other session can get its locks.
+   * @param mayCommit true if a request was running on it
+   */
+  suspend(server: ServerConnection, mayCommit: boolean): void {
+    const { context, parked } = this.#session
+    const locks = this.locks.possible
+    if (parked || (locks.length === 0 && this.isEmpty)) return server.destroy()
+    const added = server.id === undefined || locks.length === 0 ? [] : [server.id]
+    const connections = [...(this.suspension?.connections ?? []), ...added]
+    // A proxy that reaches no node cannot know whether the others have given the locks away.
+    const canPark = this.isKnown && context.routes.any(new Set(server.lost ? [server.target.node] : [])) !== undefined
+    const parking = canPark && added.length > 0 ? this.#park(connections, locks) : Promise.resolve(undefined)
+    const isFenced = mayCommit ? context.outcome(server).then((count) => count !== undefined) : true
+    const fencing = Promise.all([isFenced, this.suspension?.fencing ?? true]).then(
+      (all) => all.every(Boolean),
+      () => false,
+    )
+    this.suspension = { connections, parking, fencing }
+    void parking.then(() => server.destroy())
+  }
+
+  /** Ends a suspension, and frees the parked locks. Never rejects. */
+  async release(): Promise<void> {
+    const { suspension } = this
+    this.suspension = undefined
+    if (suspension === undefined || suspension.connections.length === 0) return
+    await suspension.parking
+    if (await suspension.fencing) await this.#park(suspension.connections, [])
+  }
+
+  async #park(connections: readonly string[], locks: readonly string[]): Promise<number | undefined> {
+    const { context, poolKey } = this.#session
+    const claim = `${connections.join()}=${locks.join()}`
+    const [isParked] = await context.siblings.call('first', 'parkLocks', poolKey.database, claim).catch(() => [])
+    return isParked ? performance.now() : undefined
+  }
+}

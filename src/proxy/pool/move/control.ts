@@ -1,0 +1,69 @@
+/**
+ * The queries of a database's control connection that let sessions change their node (ADR 119). A failure affects all sessions at
+ * once, so they share these queries. No method rejects.
+ *
+ * @module
+ */
+import { markChannel } from '../../../core/notification-marks.ts'
+import { quoteString } from '../../../core/quote.ts'
+import { createSharedRuns } from '../../../core/shared-runs.ts'
+import type { CommitProgress } from '../connections/commit-progress.ts'
+import type { InternalResponse } from '../connections/responses.ts'
+import type { Notification } from './notification-cursor.ts'
+
+export interface MarkRange {
+  readonly first: string
+  readonly last: string
+  /** The client's encoding. */
+  readonly encoding: string
+}
+
+type Rows = InternalResponse['rows'] | undefined
+
+const textOf = (hex: string | null | undefined): string => Buffer.from(hex ?? '', 'hex').toString('latin1')
+
+export class MoveControl {
+  readonly #query: (database: string, sql: string) => Promise<InternalResponse>
+  readonly #progress: CommitProgress
+  readonly #share = createSharedRuns<Rows>()
+  /** The claims that wait for the next query, by database. */
+  readonly #claims = new Map<string, string[]>()
+
+  constructor(query: (database: string, sql: string) => Promise<InternalResponse>, progress: CommitProgress) {
+    this.#query = query
+    this.#progress = progress
+  }
+
+  /** See node/features/advisory-locks/takeover.ts. Returns false if no node has responded. */
+  async parkLocks(database: string, claim: string): Promise<boolean> {
+    this.#claims.getOrInsert(database, []).push(claim)
+    const rows = await this.#run(database, 'park', () => {
+      const claims = this.#claims.get(database) ?? []
+      this.#claims.delete(database)
+      return `SELECT allwrite.park_locks(${quoteString(claims.join(' '))})`
+    })
+    return rows !== undefined
+  }
+
+  /** Commits a mark after all earlier commits. Returns false if it could not. */
+  async markNotifications(database: string): Promise<boolean> {
+    // If the query is repeated, it must not commit the same mark again.
+    const sql = (): string => `SELECT pg_notify('${markChannel}', '${this.#progress.seen}:' || gen_random_uuid())`
+    return (await this.#run(database, 'mark', sql)) !== undefined
+  }
+
+  async readNotifications(database: string, { first, last, encoding }: MarkRange): Promise<Notification[] | undefined> {
+    const sql = `SELECT * FROM allwrite.notifications_between(${[first, last, encoding].map(quoteString).join()})`
+    const rows = await this.#run(database, sql, () => sql)
+    return rows?.map(([channel, payload]) => ({ channel: textOf(channel), payload: textOf(payload) }))
+  }
+
+  #run(database: string, key: string, sqlOf: () => string): Promise<Rows> {
+    return this.#share(`${database}\0${key}`, () =>
+      this.#query(database, sqlOf()).then(
+        ({ rows }) => rows,
+        () => undefined,
+      ),
+    )
+  }
+}

@@ -1,0 +1,141 @@
+/**
+ * Continues a pinned session on another connection, after a failure or in a planned move (ADR 119).
+ *
+ * Contract
+ * 1. The session keeps its advisory locks, LISTEN and PREPARE. Its client notices only a delay.
+ * 2. If any step fails, the session ends (57P01), before the cluster gives its parked locks to another session.
+ * 3. It loses only the prepared statements that it could not execute anyway.
+ *
+ * @module
+ */
+import { lockLeaseMs, sessionMoveMsMax } from '../../../core/write-nodes.ts'
+import { noticeResponse } from '../../../wire/pgwire/errors.ts'
+import { AllwriteError } from '../../../core/errors.ts'
+import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
+import { errorFrame, pinnedLostError, restoreStateError } from '../errors.ts'
+import { claimConnection } from '../routing/claim.ts'
+import { adopt, borrowConnection, requestOf, whileWaiting } from '../session/borrow.ts'
+import { SessionEnd } from '../session/context.ts'
+import { NodeLaggingError, restoreSessionState } from '../session/restore-state.ts'
+import type { PooledSession } from '../session/session.ts'
+import { resumeListens } from './listens.ts'
+import { immovablePins, lockPin, pinsOf } from './mobility.ts'
+import { readMovableState, run } from './state.ts'
+
+/** The session's timeouts are meant for its own statements. */
+const noTimeouts = ['statement_timeout', 'lock_timeout', 'transaction_timeout'].map((name) => [name, '0'] as const)
+/** Leaves the client time to learn that it has lost its locks. In ms. */
+const lockedMoveMsMax = lockLeaseMs - 2_000
+
+/** @throws SessionEnd if the session has state that cannot leave its connection */
+export function requireMovable(session: PooledSession): void {
+  const pins = immovablePins(session)
+  if (pins.length > 0) throw new SessionEnd(errorFrame(pinnedLostError(pins), 'FATAL'))
+}
+
+/** Borrows a connection for a transaction that has lost or left its own. @throws as `borrowConnection` */
+export async function reconnect(session: PooledSession): Promise<void> {
+  await whileWaiting(session, async (signal) => {
+    await resumeSession(session)
+    signal.throwIfAborted()
+    await (session.server ? claimConnection(session, session.server, signal) : borrowConnection(session))
+  })
+}
+
+/** Call it while the session has no connection. Ends its suspension, if it has one. It gets a connection only if it still has state. @throws SessionEnd, NoNode */
+export async function resumeSession(session: PooledSession): Promise<void> {
+  const { carried } = session
+  carried.locks.rewind()
+  if (carried.suspension === undefined) return
+  carried.updateLockPin()
+  if (carried.isEmpty) return carried.release()
+  requireMovable(session)
+  const limit = new AbortController()
+  let timer: NodeJS.Timeout | undefined
+  try {
+    // A cancel request must not hit the pool's own statements.
+    await whileWaiting(session, async (signal) => {
+      signal.addEventListener('abort', () => session.killed && limit.abort(session.killed))
+      const sinceMs = performance.now() - (await requireParked(session))
+      const msMax = carried.locks.isEmpty ? sessionMoveMsMax : lockedMoveMsMax - sinceMs
+      timer = setTimeout(
+        () => limit.abort(restoreStateError('The move to another node timed out.')),
+        Math.max(msMax, 0),
+      )
+      while (!(await tryToResume(session, limit.signal))) await requireParked(session)
+    })
+  } catch (thrown) {
+    throw thrown instanceof AllwriteError ? new SessionEnd(errorFrame(asFatal(thrown), 'FATAL')) : thrown
+  } finally {
+    clearTimeout(timer)
+  }
+}
+
+/** A borrow timeout would otherwise fail only the statement. */
+const asFatal = (error: AllwriteError): AllwriteError =>
+  error.sqlState === '57P01' ? error : restoreStateError(error.message)
+
+/** Returns the time at which the locks were parked. */
+async function requireParked({ carried }: PooledSession): Promise<number> {
+  const atMs = await carried.suspension?.parking
+  if (atMs === undefined && !carried.locks.isEmpty) throw pinnedLostError([lockPin])
+  return atMs ?? performance.now()
+}
+
+/** Returns false if the new node has failed too. */
+async function tryToResume(session: PooledSession, signal: AbortSignal): Promise<boolean> {
+  const { carried, context } = session
+  const server = await context.connections.borrow({ ...requestOf(session), isMoving: true }, signal)
+  server.lendTo(session)
+  const timedOut = Promise.withResolvers<never>()
+  const stop = (): void => timedOut.reject(signal.reason)
+  signal.addEventListener('abort', stop)
+  try {
+    await Promise.race([restore(session, server), timedOut.promise])
+  } catch (thrown) {
+    server.borrower = undefined
+    carried.suspend(server, false)
+    if (thrown instanceof NodeLaggingError) context.routes.failed(server.target)
+    else if (!(thrown instanceof ConnectionLost)) throw thrown
+    return false
+  } finally {
+    signal.removeEventListener('abort', stop)
+  }
+  carried.suspension = undefined
+  session.last = server
+  session.transaction.changes.clear()
+  adopt(session, server)
+  server.reportPins(pinsOf(session))
+  return true
+}
+
+async function restore(session: PooledSession, server: ServerConnection): Promise<void> {
+  const { carried, state } = session
+  server.reportPins({ mobility: 'moving', reasons: '' })
+  const settings = new Map([...noTimeouts, ...state.settings, ...noTimeouts])
+  await restoreSessionState(server, { last: undefined, state: { ...state, settings } }, true)
+  const connections = carried.suspension?.connections ?? []
+  if (connections.length > 0) await run(server, carried.locks.resumeSql(connections))
+  await prepareAgain(session, server)
+  await resumeListens(session, server)
+  await restoreSessionState(server, session, false)
+}
+
+/** The errors of a statement that names an object which no longer exists. */
+const undefinedObject = /^(?:42P01|42703|42704|42883|3F000)$/
+
+async function prepareAgain(session: PooledSession, server: ServerConnection): Promise<void> {
+  const { carried } = session
+  if (carried.prepares.size === 0) return
+  for (const [identity, command] of carried.prepares) {
+    const { error } = await server.runSingle(command)
+    if (error === undefined) continue
+    if (!undefinedObject.test(error.sqlState)) throw restoreStateError(error.message)
+    carried.prepares = new Map([...carried.prepares].filter(([other]) => other !== identity))
+    const message = 'an invalid prepared statement was deallocated when the session moved to another node'
+    session.onAsynchronous(noticeResponse({ severity: 'WARNING', sqlState: '01000', message, detail: error.message }))
+  }
+  const { prepares } = await readMovableState(server)
+  if (carried.prepares.keys().some((identity) => !prepares.has(identity)))
+    throw restoreStateError('A prepared statement has other parameter types on the new node.')
+}
