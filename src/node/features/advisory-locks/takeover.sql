@@ -15,9 +15,9 @@ LANGUAGE plpgsql VOLATILE STRICT SECURITY DEFINER SET search_path = pg_catalog, 
 DECLARE one record;
 BEGIN
   IF session_user <> 'allwrite' THEN
-    FOR one IN SELECT string_to_array(l.name, ':') AS part FROM unnest(locks, counts) l (name, count), generate_series(1, l.count) LOOP
-      EXECUTE format('SELECT allwrite.raw_pg_advisory_lock%s(%s)', CASE WHEN one.part[3]::boolean THEN '_shared' END,
-        CASE one.part[1] WHEN '1' THEN '$1' ELSE '($1 >> 32)::integer, $1::bit(32)::integer' END) USING one.part[2]::bigint;
+    FOR one IN SELECT string_to_array(l.name, ':') AS part, l.count FROM unnest(locks, counts) l (name, count) LOOP
+      EXECUTE format('SELECT count(allwrite.raw_pg_advisory_lock%s(%s)) FROM (SELECT generate_series(1, $2))', CASE WHEN one.part[3]::boolean THEN '_shared' END,
+        CASE one.part[1] WHEN '1' THEN '$1' ELSE '($1 >> 32)::integer, $1::bit(32)::integer' END) USING one.part[2]::bigint, one.count;
     END LOOP;
     IF allwrite.ask_agent(format('resume %s=%s', connections, array_to_string(locks, ','))) THEN RETURN; END IF;
     PERFORM allwrite.raw_pg_advisory_unlock_all();

@@ -74,7 +74,7 @@ export interface BorrowRequest {
   readonly owner?: Borrower
   /** True if the session has had to leave another node, as many others probably have. */
   readonly isDisplaced?: boolean
-  /** True for a pinned session that would end without a connection. It goes first, and may exceed the pool's limit. */
+  /** True for a pinned session that would end without a connection. It goes first, and ignores the pool's limit and a pause of the cluster. */
   readonly isMoving?: boolean
   /**
    * Called for each node that is tried, so that the session already counts as load there when the next request picks a
@@ -185,16 +185,18 @@ export class Connections {
     for (;;) {
       signal.throwIfAborted()
       const left = giveUp - performance.now()
-      if (routes.paused || this.#holds(poolKey)) {
+      const assigned = request.assigned?.()
+      const duringPause =
+        routes.paused && request.isMoving && assigned !== undefined ? routes.find(assigned) : undefined
+      if ((routes.paused && duringPause === undefined) || this.#holds(poolKey)) {
         if (left <= 0) throw timedOut()
         await this.#waitForNodes(left, signal)
         continue
       }
-      const assigned = request.assigned?.()
       const target =
         assigned === undefined
           ? (this.#stay(currentNode, tried) ?? this.#pick(request, tried))
-          : routes.at(assigned, true)
+          : (duringPause ?? routes.at(assigned, true))
       if (target === undefined) {
         const refusal = routes.refusal()
         if (left <= 0 || refusal === noMembersResponse) throw new NoNodeError(refusal)

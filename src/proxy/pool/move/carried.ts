@@ -5,13 +5,14 @@
  * @module
  */
 import { markChannel } from '../../../core/notification-marks.ts'
+import { hungMsMax } from '../../../liveness/silence.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
 import type { PooledSession } from '../session/session.ts'
 import { listenForMarks, stopMarks } from './listens.ts'
 import { HeldLocks } from './locks.ts'
 import { carriedPins, lockPin } from './mobility.ts'
 import { NotificationCursor } from './notification-cursor.ts'
-import { noMovableState, readMovableState, type Commands } from './state.ts'
+import { readMovableState, type Commands } from './state.ts'
 
 /** Lasts from the loss of a session's connection until another one has its state. */
 export interface Suspension {
@@ -23,12 +24,23 @@ export interface Suspension {
   readonly fencing: Promise<boolean>
 }
 
+export interface Prepare {
+  readonly command: Buffer
+  /** The session's settings at that time, which decide what its names and literals mean. */
+  readonly settings: ReadonlyMap<string, string>
+}
+
+/** How long after the end of a session the failure of its node still frees its locks, in ms. It covers the detection of a hang. */
+const endedMsMax = 2 * hungMsMax
+
 export class CarriedState {
   readonly #session: PooledSession
   readonly locks = new HeldLocks()
   readonly cursor = new NotificationCursor()
-  listens: Commands = noMovableState.listens
-  prepares: Commands = noMovableState.prepares
+  listens: Commands = new Map()
+  prepares: ReadonlyMap<string, Prepare> = new Map()
+  /** True while the copy is outdated, because the client's encoding cannot express a command. */
+  isUnreadable = false
   /** False on an agent of release 0.5.0, which does not report this state. */
   isKnown = true
   suspension: Suspension | undefined
@@ -53,15 +65,24 @@ export class CarriedState {
     const session = this.#session
     if (!this.isKnown || session.parked) return
     const isPinned = !carriedPins.isDisjointFrom(session.state.pins)
-    if (!isPinned && this.isEmpty) return
-    const { listens, prepares, locks } = await readMovableState(server)
+    if (!isPinned && this.isEmpty && !this.isUnreadable) return
+    const read = await readMovableState(server)
+    this.isUnreadable = read === undefined
+    if (read === undefined) return
+    const { listens, prepares, locks } = read
     const channels = new Map([...listens].filter(([channel]) => channel !== markChannel))
     const hasNewChannel = channels.keys().some((channel) => !this.listens.has(channel))
     for (const channel of this.listens.keys()) if (!channels.has(channel)) this.cursor.unlisten(channel)
     if (hasNewChannel || channels.size === 0) this.cursor.restart()
     this.locks.reconcile(locks)
     this.listens = channels
-    this.prepares = prepares
+    const { settings } = session.state
+    this.prepares = new Map(
+      Array.from(prepares, ([identity, command]) => {
+        const known = this.prepares.get(identity)
+        return [identity, known?.command.equals(command) ? known : { command, settings: new Map(settings) }]
+      }),
+    )
     if (session.context.routes.kind !== 'cluster') return
     if (channels.size === 0 && listens.has(markChannel)) await stopMarks(server)
     else if (hasNewChannel || (channels.size > 0 && !listens.has(markChannel))) await listenForMarks(session, server)
@@ -77,9 +98,8 @@ export class CarriedState {
     if (parked || (locks.length === 0 && this.isEmpty)) return server.destroy()
     const added = server.id === undefined || locks.length === 0 ? [] : [server.id]
     const connections = [...(this.suspension?.connections ?? []), ...added]
-    // A proxy that reaches no node cannot know whether the others have given the locks away.
-    const canPark = this.isKnown && context.routes.any(new Set(server.lost ? [server.target.node] : [])) !== undefined
-    const parking = canPark && added.length > 0 ? this.#park(connections, locks) : Promise.resolve(undefined)
+    const parking =
+      this.isKnown && added.length > 0 ? this.#parkUnlessCutOff(server, connections, locks) : Promise.resolve(undefined)
     const isFenced = mayCommit ? context.outcome(server).then((count) => count !== undefined) : true
     const fencing = Promise.all([isFenced, this.suspension?.fencing ?? true]).then(
       (all) => all.every(Boolean),
@@ -89,6 +109,22 @@ export class CarriedState {
     void parking.then(() => server.destroy())
   }
 
+  /**
+   * Call it when the session has ended. Its node releases its locks, unless that has failed. The pool may not know that yet.
+   * @param server its last connection, which must be closed
+   */
+  end(server: ServerConnection | undefined, mayCommit: boolean): void {
+    void this.release()
+    if (server === undefined || this.locks.possible.length === 0) return
+    const stopListening = this.#session.context.routes.listen((event) => {
+      if ((event.type !== 'down' && event.type !== 'silent') || event.node !== server.target.node) return
+      stopListening()
+      this.suspend(server, mayCommit)
+      void this.release()
+    })
+    setTimeout(stopListening, endedMsMax).unref()
+  }
+
   /** Ends a suspension, and frees the parked locks. Never rejects. */
   async release(): Promise<void> {
     const { suspension } = this
@@ -96,6 +132,21 @@ export class CarriedState {
     if (suspension === undefined || suspension.connections.length === 0) return
     await suspension.parking
     if (await suspension.fencing) await this.#park(suspension.connections, [])
+  }
+
+  /** A proxy that is cut off cannot know whether the other machines have given the locks away, so its client must stop relying on them. */
+  #parkUnlessCutOff(
+    { lost, target }: ServerConnection,
+    connections: readonly string[],
+    locks: readonly string[],
+  ): Promise<number | undefined> {
+    const { routes } = this.#session.context
+    const isCutOff = (): boolean => routes.isIsolated || routes.any(new Set(lost ? [target.node] : [])) === undefined
+    if (isCutOff()) return Promise.resolve(undefined)
+    const { promise, resolve } = Promise.withResolvers<number | undefined>()
+    const stopWatching = routes.onReport(() => isCutOff() && resolve(undefined))
+    void this.#park(connections, locks).then(resolve)
+    return promise.finally(stopWatching)
   }
 
   async #park(connections: readonly string[], locks: readonly string[]): Promise<number | undefined> {

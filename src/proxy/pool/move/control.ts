@@ -16,6 +16,7 @@ export interface MarkRange {
   readonly last: string
   /** The client's encoding. */
   readonly encoding: string
+  readonly channels: readonly string[]
 }
 
 type Rows = InternalResponse['rows'] | undefined
@@ -52,8 +53,13 @@ export class MoveControl {
     return (await this.#run(database, 'mark', sql)) !== undefined
   }
 
-  async readNotifications(database: string, { first, last, encoding }: MarkRange): Promise<Notification[] | undefined> {
-    const sql = `SELECT * FROM allwrite.notifications_between(${[first, last, encoding].map(quoteString).join()})`
+  /** The result may include other channels. */
+  async readNotifications(database: string, range: MarkRange): Promise<Notification[] | undefined> {
+    const { first, last, encoding, channels } = range
+    // Listeners share a query for all channels, unless their encoding may lack a character of another channel.
+    const wanted =
+      encoding === 'UTF8' ? 'NULL' : `'{${channels.map((name) => Buffer.from(name, 'latin1').toString('hex')).join()}}'`
+    const sql = `SELECT * FROM allwrite.notifications_between(${[first, last, encoding].map(quoteString).join()}, ${wanted})`
     const rows = await this.#run(database, sql, () => sql)
     return rows?.map(([channel, payload]) => ({ channel: textOf(channel), payload: textOf(payload) }))
   }

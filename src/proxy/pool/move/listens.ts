@@ -82,7 +82,7 @@ export async function resumeListens(session: PooledSession, server: ServerConnec
     if (!(await sendMark(session))) throw lost()
   }
   const [last] = await Promise.all([firstMarkOf(server, later), listen()])
-  const range = { first, last, encoding: reportedParameters.get(encodingName) ?? 'UTF8' }
+  const range = { first, last, encoding: reportedParameters.get(encodingName) ?? 'UTF8', channels: [...listens.keys()] }
   const [all] = await context.siblings.call('first', 'readNotifications', server.database, range)
   const missed = all && cursor.missed(all, new Set(listens.keys()))
   if (missed === undefined) throw lost()

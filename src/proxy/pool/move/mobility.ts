@@ -18,6 +18,7 @@ export function immovablePins(session: PooledSession): PinReason[] {
   const canMove = (pin: PinReason): boolean =>
     context.routes.kind === 'cluster' &&
     carried.isKnown &&
+    !carried.isUnreadable &&
     carriedPins.has(pin) &&
     (pin !== lockPin || (context.settings.replay && state.settings.get('allwrite.advisory_locks') !== 'node'))
   // The pins do not yet show the locks of the open transaction.

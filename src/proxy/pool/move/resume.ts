@@ -15,6 +15,7 @@ import { ConnectionLost, type ServerConnection } from '../connections/server-con
 import { errorFrame, pinnedLostError, restoreStateError } from '../errors.ts'
 import { claimConnection } from '../routing/claim.ts'
 import { adopt, borrowConnection, requestOf, whileWaiting } from '../session/borrow.ts'
+import { encodingName } from '../session/encoding.ts'
 import { SessionEnd } from '../session/context.ts'
 import { NodeLaggingError, restoreSessionState } from '../session/restore-state.ts'
 import type { PooledSession } from '../session/session.ts'
@@ -112,13 +113,25 @@ async function tryToResume(session: PooledSession, signal: AbortSignal): Promise
 async function restore(session: PooledSession, server: ServerConnection): Promise<void> {
   const { carried, state } = session
   server.reportPins({ mobility: 'moving', reasons: '' })
-  const settings = new Map([...noTimeouts, ...state.settings, ...noTimeouts])
-  await restoreSessionState(server, { last: undefined, state: { ...state, settings } }, true)
+  await useSettings(session, server, state.settings, true)
   const connections = carried.suspension?.connections ?? []
   if (connections.length > 0) await run(server, carried.locks.resumeSql(connections))
   await prepareAgain(session, server)
   await resumeListens(session, server)
   await restoreSessionState(server, session, false)
+}
+
+/** Gives the connection these settings for the pool's own statements. The session's role and encoding stay. */
+async function useSettings(
+  { state }: PooledSession,
+  server: ServerConnection,
+  wanted: ReadonlyMap<string, string>,
+  catchesUp = false,
+): Promise<void> {
+  const isFixed = ([name]: readonly [string, string]): boolean => name === 'role' || name === encodingName
+  const others = [...wanted].filter((setting) => !isFixed(setting))
+  const settings = new Map([...noTimeouts, ...others, ...[...state.settings].filter(isFixed), ...noTimeouts])
+  await restoreSessionState(server, { last: undefined, state: { ...state, settings } }, catchesUp)
 }
 
 /** The errors of a statement that names an object which no longer exists. */
@@ -127,7 +140,8 @@ const undefinedObject = /^(?:42P01|42703|42704|42883|3F000)$/
 async function prepareAgain(session: PooledSession, server: ServerConnection): Promise<void> {
   const { carried } = session
   if (carried.prepares.size === 0) return
-  for (const [identity, command] of carried.prepares) {
+  for (const [identity, { command, settings }] of carried.prepares) {
+    await useSettings(session, server, settings)
     const { error } = await server.runSingle(command)
     if (error === undefined) continue
     if (!undefinedObject.test(error.sqlState)) throw restoreStateError(error.message)
@@ -135,7 +149,7 @@ async function prepareAgain(session: PooledSession, server: ServerConnection): P
     const message = 'an invalid prepared statement was deallocated when the session moved to another node'
     session.onAsynchronous(noticeResponse({ severity: 'WARNING', sqlState: '01000', message, detail: error.message }))
   }
-  const { prepares } = await readMovableState(server)
-  if (carried.prepares.keys().some((identity) => !prepares.has(identity)))
+  const read = await readMovableState(server)
+  if (carried.prepares.keys().some((identity) => !read?.prepares.has(identity)))
     throw restoreStateError('A prepared statement has other parameter types on the new node.')
 }

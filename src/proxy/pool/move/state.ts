@@ -17,8 +17,6 @@ export interface MovableState {
   readonly locks: ReadonlySet<string>
 }
 
-export const noMovableState: MovableState = { listens: new Map(), prepares: new Map(), locks: new Set() }
-
 /** Runs one of the pool's own statements. @throws ConnectionLost; AllwriteError if it fails */
 export async function run(server: ServerConnection, sql: string | Buffer): Promise<InternalResponse['rows']> {
   const { error, rows } = await (typeof sql === 'string' ? askPastCancels(server, sql) : server.runSingle(sql))
@@ -28,8 +26,13 @@ export async function run(server: ServerConnection, sql: string | Buffer): Promi
 
 const bytesOf = (hex: string | null | undefined): Buffer => Buffer.from(hex ?? '', 'hex')
 
-export async function readMovableState(server: ServerConnection): Promise<MovableState> {
-  const rows = await run(server, 'SELECT * FROM allwrite.movable_state()')
+const untranslatableCharacter = '22P05'
+
+/** Returns undefined if the client's encoding lacks a character of a command. @throws as {@link run} */
+export async function readMovableState(server: ServerConnection): Promise<MovableState | undefined> {
+  const { error, rows } = await askPastCancels(server, 'SELECT * FROM allwrite.movable_state()')
+  if (error?.sqlState === untranslatableCharacter) return undefined
+  if (error) throw restoreStateError(error.message)
   const of = (wanted: string) => rows.filter(([kind]) => kind === wanted)
   const commandsOf = (kind: string): Commands =>
     new Map(of(kind).map(([, command, identity]) => [bytesOf(identity).toString('latin1'), bytesOf(command)]))

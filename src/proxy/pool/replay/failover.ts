@@ -27,6 +27,7 @@ import { showOnWriteNode } from './show-commit.ts'
 import { Restorer } from './restorer.ts'
 import { restoreSequenceValues } from '../session/restore-state.ts'
 import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
+import { isLockChange } from '../session/transaction.ts'
 import { SessionEnd } from '../session/context.ts'
 import type { PooledSession } from '../session/session.ts'
 import {
@@ -132,6 +133,22 @@ function whyUnrecoverable(session: PooledSession): AllwriteError | undefined {
   return undefined
 }
 
+/** Returns true for an autocommit statement that has called only lock functions, and lacks only its ReadyForQuery. It commits nothing. */
+function isAnsweredLockCall(
+  { transaction: { changes }, carried, status, state }: PooledSession,
+  request: RecordedRequest,
+): boolean {
+  const { completed, hasError, outstanding } = request.view
+  if (status !== Status.idle || !carried.isKnown || !changes.has('locks') || !changes.values().every(isLockChange))
+    return false
+  return (
+    completed === 1 &&
+    !hasError &&
+    /^(?:sync|query)$/.test(outstanding.join()) &&
+    !summaryOf(request, state).mayHaveSeveral
+  )
+}
+
 /** @throws SessionEnd, ConnectionLost (of the next connection), NoNode, AllwriteError */
 export async function recoverSession(session: PooledSession): Promise<void> {
   const { server } = session
@@ -148,6 +165,7 @@ export async function recoverSession(session: PooledSession): Promise<void> {
     throw new SessionEnd(errorFrame(fatal, 'FATAL'))
   }
   if (session.idle) return
+  if (request && isAnsweredLockCall(session, request)) return session.finishLost()
   // An abandoned transaction block has nothing to replay. Its client has received the error, or the error is pending.
   if (request === undefined && session.status === Status.failed && session.transaction.recording.lost) {
     session.transaction.lostError ??= notReplayableError(session.transaction.recording.noReplayReason)

@@ -24,6 +24,11 @@ async function begin(fatal: string, when: 'before it' | 'after its commit' = 'be
         return errorResponse({ severity: 'ERROR', sqlState: '3B001', message: 'no savepoint' })
       const reports = lockReports[text]?.map(reportMessage)
       if (reports) return Buffer.concat([...reports, commandComplete('CALL')])
+      if (text === 'SELECT lock()') {
+        const answer = [{ change: 'locks' } as const, ...locked].map(reportMessage)
+        session.socket.end(Buffer.concat([...answer, commandComplete('SELECT 1')]))
+        return 'hang'
+      }
       if (text === 'CALL code()') return Buffer.concat([reportMessage({ change: 'code' }), commandComplete('CALL')])
       if (text === 'SLOW') return errorResponse({ severity: 'ERROR', sqlState: '57014', message: 'cancelled' })
       const dies = text === fatal && !hasDied
@@ -118,6 +123,17 @@ test('a transaction that has acquired a session-level advisory lock fails, and i
   await rejects(bench.client.query('INSERT a'), { code: '40001', detail: /advisory lock/ })
   await bench.client.query('ROLLBACK')
   equal(bench.fakes.node(2).texts.filter((text) => /resume_locks\('\w+', '\{1:7:f\}', '\{1\}'/.test(text)).length, 1)
+})
+
+test('a lock call that lacks only its ReadyForQuery succeeds, and is not repeated', async () => {
+  await using bench = await begin('nothing')
+  await bench.client.query('SELECT lock()')
+  await bench.client.query('SELECT x')
+  const texts = [1, 2].flatMap((number) => bench.fakes.node(number).texts).filter((text) => /locks?\(/.test(text))
+  deepEqual(
+    texts.map((text) => text.replace(/'\w+', /, '')),
+    ['SELECT lock()', `SELECT allwrite.resume_locks('{1:7:f}', '{1}')`],
+  )
 })
 
 test('a transaction fails over if its statement has released the advisory lock that it acquired', async () => {

@@ -596,8 +596,9 @@ export class PooledSession implements Borrower {
 
   /** Releases the session's resources when it ends. */
   leave(): void {
-    this.dropServer(this.server?.lost === true && this.killed === undefined)
-    void this.carried.release()
+    const { server, transaction } = this
+    this.dropServer(false)
+    this.carried.end(server, transaction.request !== undefined)
     this.parked?.server.destroy()
     this.admission.end()
     this.transaction.endLockRecovery?.()

@@ -230,7 +230,7 @@ export class FakeSession {
   status: 'I' | 'T' | 'E' = 'I'
   /** The RowDescription of the single column that every result has. */
   description = describe('v')
-  readonly #socket: Socket
+  readonly socket: Socket
   readonly #id: string
   readonly #touches: boolean
   /** True if the session's node was killed. */
@@ -242,7 +242,7 @@ export class FakeSession {
   constructor(node: FakeNode, socket: Socket, parameters: ReadonlyMap<string, string>, serial: number) {
     this.node = node
     this.parameters = parameters
-    this.#socket = socket
+    this.socket = socket
     this.#id = parameters.get('allwrite.connection') ?? ''
     this.#touches = parameters.has('allwrite.connection')
     this.send(
@@ -255,7 +255,7 @@ export class FakeSession {
   }
 
   send(...frames: readonly Buffer[]): void {
-    this.#socket.write(Buffer.concat(frames.map((frame) => withTableOid(frame, ownOids + this.node.number))))
+    this.socket.write(Buffer.concat(frames.map((frame) => withTableOid(frame, ownOids + this.node.number))))
   }
 
   take(type: string, frame: Buffer): void {
@@ -360,7 +360,7 @@ export class FakeSession {
       node.kill()
       return undefined
     }
-    if (scripted === 'disconnect') return void this.#socket.destroy()
+    if (scripted === 'disconnect') return void this.socket.destroy()
     if (scripted === 'hang') return undefined
     if (Buffer.isBuffer(scripted)) return scripted
     if (scripted === 'conflict') {
