@@ -11,7 +11,7 @@ BEGIN
   LOOP
     taken := false;
     guard := pg_catalog.uuid_hash_extended(pg_catalog.gen_random_uuid(), 0);
-    granted := allwrite.ask_for_lock(@asked@, @shared@, @tries@, @sessionLevel@, guard);
+    granted := allwrite.request_lock(@asked@, @shared@, @tries@, @sessionLevel@, guard);
     IF NOT granted THEN
       IF @tries@ THEN RETURN @result@; END IF;
       RAISE EXCEPTION 'deadlock detected' USING ERRCODE = '40P01',

@@ -28,7 +28,7 @@ DROP FUNCTION IF EXISTS allwrite.ask_for_lock(integer, bigint, boolean, boolean)
   allwrite.transfer_lock(text, integer, bigint, boolean, integer);
 
 -- Returns NULL if no upcall is needed. `guard` is a secret number for confirm_lock().
-CREATE OR REPLACE FUNCTION allwrite.ask_for_lock(space integer, key bigint, shared boolean, tries boolean, session_level boolean, guard bigint)
+CREATE OR REPLACE FUNCTION allwrite.request_lock(space integer, key bigint, shared boolean, tries boolean, session_level boolean, guard bigint)
 RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   -- The agent's own connections skip the upcall, including when they run statements on behalf of others.
@@ -57,7 +57,7 @@ BEGIN
     DETAIL = CASE WHEN is_held THEN 'transaction' ELSE '' END;
   RETURN true;
 END $$;
-REVOKE ALL ON FUNCTION allwrite.ask_for_lock(integer, bigint, boolean, boolean, boolean, bigint),
+REVOKE ALL ON FUNCTION allwrite.request_lock(integer, bigint, boolean, boolean, boolean, bigint),
   allwrite.confirm_lock(integer, bigint, boolean, boolean, bigint), allwrite.lock_held(boolean) FROM PUBLIC;
 
 -- Tells the agent that the session's count of a session-level lock is about to change (NULL), or by how much it has
