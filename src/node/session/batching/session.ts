@@ -98,6 +98,8 @@ export class SessionBatching {
     if (core.settings.current === undefined) await core.settings.refresh()
     const settings = core.settings.current
     if (settings === undefined || this.#batchQueues === undefined) return 'alone'
+    // The client has cancelled the queries above. That cancel may still hit its backend, so no other client's statement may run there.
+    if (core.bruteForce.passing) return 'alone'
     // A batched statement must not wake its own backend.
     core.idleTimeouts.resume()
     const result = await this.#batchQueues.join(member, settings)
