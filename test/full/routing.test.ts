@@ -420,7 +420,9 @@ test('a sequence continues without a gap in a copy of a template, on whichever n
   await original.end()
   await client.query('create database copied template original')
   const next = Number(await value(await open(3, 'original'), 'select max(id) + 1 from note'))
-  for (const [i, node] of [1, 3, 2].entries()) assert.equal(await insert(await open(node, 'copied')), next + i)
+  // On a busy machine, opening a database takes longer than a node waits for the active range (ADR 51).
+  const copies = [await open(1, 'copied'), await open(3, 'copied'), await open(2, 'copied')]
+  for (const [i, copy] of copies.entries()) assert.equal(await insert(copy), next + i)
 })
 
 test('after a failover the new write node stays, and a sequence keeps ascending', { skip }, async () => {
