@@ -189,6 +189,7 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
   activity: { 'advisory-locks': 'advisory_lock', 'pid-registry': 'cluster_pid living_session' },
   aws: { 'bulk-loads': 'exclude_load export_load load_threshold' },
   iam: { backtrack: 'backtrack backtrack_position' },
+  'missed-notifications': { activity: 'ask_cluster' },
   'pid-registry': { 'advisory-locks': 'lock_beat' },
   sequences: { activity: 'ask_nodes has_agent', 'replica-role': 'as_replica' },
   'shared-objects': { 'large-objects': 'claimed_large_object' },
@@ -327,7 +328,7 @@ function functionLengths({ path, text }: Pick<Source, 'path' | 'text'>, linesMax
 }
 
 /** The known violations of two rules. Lower a number when you remove some, and never raise it. */
-const ratchets = { longFunctions: 104, wideSqlLines: 1_651 }
+const ratchets = { longFunctions: 104, wideSqlLines: 1_646 }
 
 function checkRatchet(name: keyof typeof ratchets, count: number, remedy: string): void {
   const advice = count > ratchets[name] ? remedy : `Lower ratchets.${name} to ${count}.`

@@ -508,12 +508,12 @@ export const mutants: readonly Mutant[] = [
   },
   {
     name: 'a session continues without its advisory lock',
-    file: 'proxy/pool/session/transaction.js',
-    original: "return this.changes.has('locksChanged')",
-    replacement: 'return false',
+    file: 'proxy/pool/move/resume.js',
+    original: 'connections.length > 0',
+    replacement: 'false',
     caughtBy: poolTest(
       'replay/several-transactions',
-      'a session ends if it loses a session-level advisory lock that its transaction has acquired',
+      'a transaction that has acquired a session-level advisory lock fails, and its session keeps the lock',
     ),
   },
   {

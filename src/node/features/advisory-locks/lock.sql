@@ -1,4 +1,7 @@
-/** Template for the functions that acquire an advisory lock, or try to. PL/pgSQL evaluates an assignment without SPI, unlike PERFORM. */
+/**
+ * Template for the functions that acquire an advisory lock, or try to. PL/pgSQL evaluates an assignment without SPI,
+ * unlike PERFORM.
+ */
 
 CREATE OR REPLACE FUNCTION pg_catalog.@name@(@args@) RETURNS @type@
 LANGUAGE plpgsql VOLATILE STRICT PARALLEL RESTRICTED SECURITY DEFINER AS $$

@@ -28,7 +28,8 @@ DROP FUNCTION IF EXISTS allwrite.ask_for_lock(integer, bigint, boolean, boolean)
   allwrite.transfer_lock(text, integer, bigint, boolean, integer);
 
 -- Returns NULL if no upcall is needed. `guard` is a secret number for confirm_lock().
-CREATE OR REPLACE FUNCTION allwrite.request_lock(space integer, key bigint, shared boolean, tries boolean, session_level boolean, guard bigint)
+CREATE OR REPLACE FUNCTION allwrite.request_lock(space integer, key bigint, shared boolean, tries boolean,
+  session_level boolean, guard bigint)
 RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   -- The agent's own connections skip the upcall, including when they run statements on behalf of others.
@@ -36,19 +37,22 @@ BEGIN
   RETURN allwrite.ask_agent(concat_ws(' ', 'lock', space, key, shared, session_level, tries, guard));
 END $$;
 
--- Call it with the server's lock. If the agent holds `guard`, the lock's row must change before the session may use the lock. Fails with
--- AW003 if the previous holder has taken the lock to another node.
-CREATE OR REPLACE FUNCTION allwrite.confirm_lock(space integer, key bigint, shared boolean, session_level boolean, guard bigint)
+-- Call it with the server's lock. If the agent holds `guard`, the lock's row must change before the session may use
+-- the lock. Fails with AW003 if the previous holder has taken the lock to another node.
+CREATE OR REPLACE FUNCTION allwrite.confirm_lock(space integer, key bigint, shared boolean, session_level boolean,
+  guard bigint)
 RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   IF (CASE WHEN allwrite.raw_pg_try_advisory_lock_shared(guard) THEN allwrite.raw_pg_advisory_unlock_shared(guard)
-           ELSE allwrite.ask_agent(concat_ws(' ', 'confirm', space, key, shared, session_level)) END) THEN RETURN true; END IF;
+           ELSE allwrite.ask_agent(concat_ws(' ', 'confirm', space, key, shared, session_level)) END) THEN
+    RETURN true;
+  END IF;
   RAISE SQLSTATE 'AW003';
 END $$;
 
--- Tells the agent that the granted lock is now in pg_locks or could not be acquired, and whether the transaction holds it until it ends
--- (session/transaction/session-locks.ts). Without a fixed search_path, the notice would show this function's name without its schema,
--- because "$user" is the agent's role here.
+-- Tells the agent that the granted lock is now in pg_locks or could not be acquired, and whether the transaction holds
+-- it until it ends (session/transaction/session-locks.ts). Without a fixed search_path, the notice would show this
+-- function's name without its schema, because "$user" is the agent's role here.
 CREATE OR REPLACE FUNCTION allwrite.lock_held(is_held boolean) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET client_min_messages = notice AS $$
 BEGIN

@@ -1,4 +1,4 @@
-/** The steps with which a pool takes a session's advisory locks to another node (takeover.ts, proxy/pool/move/locks.ts). */
+/** The steps with which a pool takes a session's advisory locks to another node (takeover.ts). */
 
 -- `claims` has one word for each session.
 CREATE OR REPLACE FUNCTION allwrite.park_locks(claims text) RETURNS void
@@ -8,16 +8,19 @@ BEGIN
   IF session_user <> 'allwrite' THEN PERFORM allwrite.ask_agent('park ' || claims); END IF;
 END $$;
 
--- The backend acquires the server's locks first, so that the node's waiters queue behind it. The timeout covers a previous backend
--- on this server that is still exiting. Each lock is `space:key:shared`, and is acquired `counts` times.
+-- The backend acquires the server's locks first, so that the node's waiters queue behind it. The timeout covers a
+-- previous backend on this server that is still exiting. Each lock is `space:key:shared`, and is acquired `counts`
+-- times.
 CREATE OR REPLACE FUNCTION allwrite.resume_locks(connections text, locks text[], counts integer[]) RETURNS void
 LANGUAGE plpgsql VOLATILE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '3s' AS $$
 DECLARE one record;
 BEGIN
   IF session_user <> 'allwrite' THEN
     FOR one IN SELECT string_to_array(l.name, ':') AS part, l.count FROM unnest(locks, counts) l (name, count) LOOP
-      EXECUTE format('SELECT count(allwrite.raw_pg_advisory_lock%s(%s)) FROM (SELECT generate_series(1, $2))', CASE WHEN one.part[3]::boolean THEN '_shared' END,
-        CASE one.part[1] WHEN '1' THEN '$1' ELSE '($1 >> 32)::integer, $1::bit(32)::integer' END) USING one.part[2]::bigint, one.count;
+      EXECUTE format('SELECT count(allwrite.raw_pg_advisory_lock%s(%s)) FROM (SELECT generate_series(1, $2))',
+        CASE WHEN one.part[3]::boolean THEN '_shared' END,
+        CASE one.part[1] WHEN '1' THEN '$1' ELSE '($1 >> 32)::integer, $1::bit(32)::integer' END)
+        USING one.part[2]::bigint, one.count;
     END LOOP;
     IF allwrite.ask_agent(format('resume %s=%s', connections, array_to_string(locks, ','))) THEN RETURN; END IF;
     PERFORM allwrite.raw_pg_advisory_unlock_all();

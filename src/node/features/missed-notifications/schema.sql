@@ -6,11 +6,12 @@ LANGUAGE sql STABLE STRICT PARALLEL RESTRICTED ROWS 10 AS $$
 $$;
 GRANT EXECUTE ON FUNCTION allwrite.raw_pg_listening_channels() TO PUBLIC;
 
--- Returns the notifications between two marks in their order, on the given channels or on all if that is NULL. Names and payloads are
--- hexadecimal, in the given encoding.
+-- Returns the notifications between two marks in their order, on the given channels or on all if that is NULL.
+-- Names and payloads are hexadecimal, in the given encoding.
 CREATE OR REPLACE FUNCTION allwrite.notifications_between(first text, last text, encoding name, channels text[])
 RETURNS TABLE (channel text, payload text) LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
   SELECT encode(convert_to(n ->> 0, encoding), 'hex'), encode(convert_to(n ->> 1, encoding), 'hex')
     FROM json_array_elements(allwrite.ask_cluster(concat_ws(' ', '@request@', first, last))) n
-   WHERE channels IS NULL OR n ->> 0 = ANY (ARRAY(SELECT convert_from(decode(c, 'hex'), encoding) FROM unnest(channels) c))
+   WHERE channels IS NULL
+      OR n ->> 0 = ANY (ARRAY(SELECT convert_from(decode(c, 'hex'), encoding) FROM unnest(channels) c))
 $$;

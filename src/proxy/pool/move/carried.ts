@@ -7,12 +7,18 @@
 import { markChannel } from '../../../core/notification-marks.ts'
 import { hungMsMax } from '../../../liveness/silence.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
-import type { PooledSession } from '../session/session.ts'
-import { listenForMarks, stopMarks } from './listens.ts'
+import type { SessionState } from '../session/state.ts'
+import { listenForMarks, stopMarks, type Listener } from './listens.ts'
 import { HeldLocks } from './locks.ts'
 import { carriedPins, lockPin } from './mobility.ts'
 import { NotificationCursor } from './notification-cursor.ts'
 import { readMovableState, type Commands } from './state.ts'
+
+/** Implemented in session/session.ts. */
+interface CarryingSession extends Listener {
+  readonly state: SessionState
+  readonly parked: object | undefined
+}
 
 /** Lasts from the loss of a session's connection until another one has its state. */
 export interface Suspension {
@@ -34,7 +40,7 @@ export interface Prepare {
 const endedMsMax = 2 * hungMsMax
 
 export class CarriedState {
-  readonly #session: PooledSession
+  readonly #session: CarryingSession
   readonly locks = new HeldLocks()
   readonly cursor = new NotificationCursor()
   listens: Commands = new Map()
@@ -45,7 +51,7 @@ export class CarriedState {
   isKnown = true
   suspension: Suspension | undefined
 
-  constructor(session: PooledSession) {
+  constructor(session: CarryingSession) {
     this.#session = session
   }
 

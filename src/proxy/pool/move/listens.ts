@@ -10,9 +10,18 @@ import { ConnectionLost, type ServerConnection } from '../connections/server-con
 import { restoreStateError } from '../errors.ts'
 import type { SessionContext } from '../session/context.ts'
 import { encodingName } from '../session/encoding.ts'
-import type { PooledSession } from '../session/session.ts'
-import { isMark, readNotification } from './notification-cursor.ts'
-import { run } from './state.ts'
+import type { PoolKey } from '../connections/connections.ts'
+import { isMark, readNotification, type NotificationCursor } from './notification-cursor.ts'
+import { run, type Commands } from './state.ts'
+
+/** Implemented in session/session.ts. */
+export interface Listener {
+  readonly context: SessionContext
+  readonly poolKey: PoolKey
+  readonly reportedParameters: ReadonlyMap<string, string>
+  readonly carried: { readonly cursor: NotificationCursor; readonly listens: Commands }
+  onAsynchronous(frame: Buffer): void
+}
 
 /** The interval between marks, in ms. It limits how much of the journal a failover reads. */
 const markIntervalMs = 5_000
@@ -21,11 +30,11 @@ const firstMarkMsMax = 1_000
 
 const listenSql = `LISTEN ${quoteIdentifier(markChannel)}`
 
-const sendMark = async ({ context, poolKey }: PooledSession): Promise<boolean> =>
+const sendMark = async ({ context, poolKey }: Listener): Promise<boolean> =>
   (await context.siblings.call('first', 'markNotifications', poolKey.database).catch(() => []))[0] === true
 
 /** Sends a mark to each database that has a listener without a recent one. Call it periodically. */
-export function renewMarks(sessions: Iterable<PooledSession>, { siblings, routes }: SessionContext): void {
+export function renewMarks(sessions: Iterable<Listener>, { siblings, routes }: SessionContext): void {
   if (routes.kind !== 'cluster') return
   const nowMs = performance.now()
   const databases = new Set<string>()
@@ -39,7 +48,7 @@ export function renewMarks(sessions: Iterable<PooledSession>, { siblings, routes
 }
 
 /** Lets the connection receive marks. @throws ConnectionLost; AllwriteError */
-export async function listenForMarks(session: PooledSession, server: ServerConnection): Promise<void> {
+export async function listenForMarks(session: Listener, server: ServerConnection): Promise<void> {
   const { cursor } = session.carried
   await run(server, listenSql)
   if (cursor.mark !== undefined) return
@@ -69,7 +78,7 @@ function firstMarkOf(server: ServerConnection, later: Buffer[]): Promise<string>
 }
 
 /** Call it once the node has caught up. @throws ConnectionLost; AllwriteError */
-export async function resumeListens(session: PooledSession, server: ServerConnection): Promise<void> {
+export async function resumeListens(session: Listener, server: ServerConnection): Promise<void> {
   const { carried, context, reportedParameters } = session
   const { cursor, listens } = carried
   if (listens.size === 0) return

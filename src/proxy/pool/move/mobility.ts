@@ -4,15 +4,26 @@
  * @module
  */
 import { noPins, type Pins } from '../../../wire/pgwire/placement.ts'
-import type { PooledSession } from '../session/session.ts'
-import type { PinReason } from '../session/state.ts'
+import type { SessionContext } from '../session/context.ts'
+import type { PinReason, SessionState } from '../session/state.ts'
+import type { Transaction } from '../session/transaction.ts'
+import type { HeldLocks } from './locks.ts'
+
+/** Implemented in session/session.ts. */
+interface PinnedSession {
+  readonly context: SessionContext
+  readonly state: SessionState
+  readonly transaction: Transaction
+  readonly parked: Pick<SessionState, 'pins'> | undefined
+  readonly carried: { readonly isKnown: boolean; readonly isUnreadable: boolean; readonly locks: HeldLocks }
+}
 
 export const lockPin: PinReason = 'a session-level advisory lock'
 /** The pins of the state in carried.ts. */
 export const carriedPins: ReadonlySet<PinReason> = new Set([lockPin, 'LISTEN', 'a statement made by PREPARE'])
 
 /** Returns the state that the session cannot take along. */
-export function immovablePins(session: PooledSession): PinReason[] {
+export function immovablePins(session: PinnedSession): PinReason[] {
   const { state, carried, context, parked, transaction } = session
   if (parked) return [...parked.pins]
   const canMove = (pin: PinReason): boolean =>
@@ -26,7 +37,7 @@ export function immovablePins(session: PooledSession): PinReason[] {
   return [...new Set(hasLocks ? [...state.pins, lockPin] : state.pins)].filter((pin) => !canMove(pin))
 }
 
-export function pinsOf(session: PooledSession): Pins {
+export function pinsOf(session: PinnedSession): Pins {
   if (session.state.pins.size === 0) return noPins
   const reasons = immovablePins(session).join(', ')
   return { mobility: reasons === '' ? 'movable' : 'immovable', reasons }

@@ -1,6 +1,6 @@
 /**
- * Lists the state that pins a session, but that a pool can recreate on another node (ADR 119). Commands and names are hexadecimal, in
- * the client's encoding.
+ * Lists the state that pins a session, but that a pool can recreate on another node (ADR 119).
+ * Commands and names are hexadecimal, in the client's encoding.
  *
  *   kind      what                 identity
  *   listen    the command          the channel
@@ -13,7 +13,8 @@ CREATE OR REPLACE FUNCTION allwrite.movable_state() RETURNS TABLE (kind text, wh
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   RETURN QUERY
-  SELECT c.kind, encode(convert_to(c.command, pg_client_encoding()), 'hex'), encode(convert_to(c.identity, pg_client_encoding()), 'hex')
+  SELECT c.kind, encode(convert_to(c.command, pg_client_encoding()), 'hex'),
+         encode(convert_to(c.identity, pg_client_encoding()), 'hex')
     FROM (SELECT 'listen', format('LISTEN %I', channel), channel FROM allwrite.raw_pg_listening_channels() channel
           UNION ALL
           SELECT 'prepare', s.statement, s.name || s.parameter_types::text FROM pg_prepared_statement() s WHERE s.from_sql
