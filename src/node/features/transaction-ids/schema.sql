@@ -189,16 +189,19 @@ END $$;
 REVOKE ALL ON FUNCTION allwrite.is_reapplied(bigint) FROM PUBLIC;
 
 -- Returns the server's status for a transaction of this node. The outcome of another node's finished transaction is
--- unknown here, and so is that of one from before a crash or a rebuild.
+-- unknown here. So is that of one from before a crash or a rebuild, unless its row in transaction_commit still exists.
 CREATE OR REPLACE FUNCTION allwrite.transaction_status(id bigint) RETURNS text
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   owner integer := (SELECT t.node FROM allwrite.transaction_term t WHERE t.term = id >> 32);
-  next bigint := pg_snapshot_xmax(allwrite.raw_pg_current_snapshot())::text::bigint;
   here bigint := coalesce((SELECT x.xid + ((id - x.xid + 2147483648) & 4294967295) - 2147483648 FROM allwrite.term_xid x
                             WHERE x.term <= id >> 32 ORDER BY x.term DESC LIMIT 1), allwrite.local_transaction_id(id));
   status text;
 BEGIN
+  -- The ID predates cluster-wide IDs.
+  IF id >> 32 <= 232831 THEN RETURN allwrite.raw_txid_status(id); END IF;
+  -- Its term may be newer than the snapshot.
+  IF id::text = current_setting('allwrite.transaction_id', true) THEN RETURN 'in progress'; END IF;
   IF owner = (SELECT n.node FROM allwrite.node n) THEN
     IF id >> 32 >= (SELECT nullif(s.last_value, 0) FROM allwrite.first_term s) THEN
       status := CASE WHEN here > 0 THEN allwrite.raw_pg_xact_status(here::text::xid8) END;
@@ -212,8 +215,12 @@ BEGIN
     RAISE EXCEPTION 'status of transaction % is no longer known', id
       USING ERRCODE = '0A000', HINT = 'Check for the rows that the transaction wrote.';
   END IF;
-  -- The ID either predates cluster-wide IDs or is too old.
-  IF owner IS NULL THEN RETURN CASE WHEN id >> 32 <= next >> 32 THEN allwrite.raw_pg_xact_status(id::text::xid8) END; END IF;
+  IF owner IS NULL THEN
+    -- As in PostgreSQL, NULL means that the ID is too old.
+    IF id >> 32 < (SELECT max(t.term) FROM allwrite.transaction_term t) THEN RETURN NULL; END IF;
+    RAISE EXCEPTION 'transaction ID % is newer than the snapshot', id USING ERRCODE = '40001',
+      HINT = 'Retry the transaction.';
+  END IF;
   IF NOT pg_visible_in_snapshot(id::text::xid8, allwrite.cluster_snapshot()) THEN RETURN 'in progress'; END IF;
   RAISE EXCEPTION 'status of transaction % is known only to its origin node n%', id, owner USING ERRCODE = '0A000',
     HINT = 'Run the query on that node, or check for the rows that the transaction wrote.';
@@ -247,14 +254,14 @@ END $$;
 CREATE OR REPLACE FUNCTION pg_catalog.pg_xact_status(xid8) RETURNS text
 LANGUAGE plpgsql STABLE STRICT SECURITY DEFINER AS $$
 BEGIN
-  IF @here@ OR NOT EXISTS (SELECT FROM allwrite.transaction_term) THEN RETURN allwrite.raw_pg_xact_status($1); END IF;
+  IF @here@ THEN RETURN allwrite.raw_pg_xact_status($1); END IF;
   RETURN allwrite.transaction_status($1::pg_catalog.text::pg_catalog.int8);
 END $$;
 
 CREATE OR REPLACE FUNCTION pg_catalog.txid_status(bigint) RETURNS text
 LANGUAGE plpgsql STABLE STRICT SECURITY DEFINER AS $$
 BEGIN
-  IF @here@ OR NOT EXISTS (SELECT FROM allwrite.transaction_term) THEN RETURN allwrite.raw_txid_status($1); END IF;
+  IF @here@ THEN RETURN allwrite.raw_txid_status($1); END IF;
   RETURN allwrite.transaction_status($1);
 END $$;
 
