@@ -167,21 +167,42 @@ test('an agent’s trigger gives up its OID, and any other object makes the repl
   await assert.rejects(replicateTransaction(origin, schema, other), /because squatter has it on this node/)
 })
 
-test('a replay does not lead a command that creates a temporary table to the origin’s OIDs', async () => {
-  // The command pauses between the agent's trigger and its first OID.
-  await other.agent.query('BEGIN; CREATE TABLE public.model (id int PRIMARY KEY); COMMIT; BEGIN; LOCK public.model')
-  const creating = other.user.query('CREATE TEMP TABLE scratch (LIKE public.model INCLUDING ALL)')
+/** Starts a command that reads `model` on the other server, and pauses it between the agent's trigger and its first OID. */
+const pauseBeforeFirstOid = async (sql: string): Promise<{ resume(): Promise<unknown> }> => {
+  await other.agent.query('BEGIN; LOCK public.model')
+  const running = other.user.query(sql)
   const waiting = `SELECT FROM pg_lock_status() WHERE relation = 'public.model'::regclass AND NOT granted`
   while ((await other.agent.query(waiting)).rowCount === 0);
+  return { resume: () => other.agent.query('COMMIT').then(() => running) }
+}
+
+test('a replay does not lead a command that creates a temporary table to the origin’s OIDs', async () => {
+  await other.agent.query('CREATE TABLE public.model (id int PRIMARY KEY)')
+  const creating = await pauseBeforeFirstOid('CREATE TEMP TABLE scratch (LIKE public.model INCLUDING ALL)')
   await origin.agent.query('SELECT allwrite.consume_oids(20000)')
   const xid = await transact(origin.user, ['CREATE TABLE beside (id int PRIMARY KEY)'])
   const [{ settings } = {}] = await journaledRows(origin, xid)
   await other.agent.query('SELECT allwrite.prepare_oids($1)', [settings])
-  await other.agent.query('COMMIT')
-  await creating
+  await creating.resume()
   await replicateTransaction(origin, xid, other)
   const oidOn = async ({ agent }: TestNode) => (await agent.query(`SELECT 'public.beside'::regclass::oid`)).rows
   assert.deepEqual(await oidOn(other), await oidOn(origin))
   const slots = `SELECT DISTINCT oid::bigint % 1024 / 128 = allwrite.own_oid_slot() AS own FROM pg_class WHERE relpersistence = 't'`
   assert.deepEqual((await other.agent.query(slots)).rows, [{ own: true }])
+})
+
+test('a replay does not lead a running command out of its node’s blocks', async () => {
+  await other.agent.query(`SELECT allwrite.raw_setval('allwrite.oids_temporary', 1, true)`)
+  const creating = await pauseBeforeFirstOid('BEGIN; CREATE TABLE running (LIKE public.model INCLUDING ALL)')
+  await origin.agent.query('SELECT allwrite.consume_oids(20000)')
+  const xid = await transact(origin.user, ['CREATE TABLE meanwhile (id int PRIMARY KEY)'])
+  const [{ settings } = {}] = await journaledRows(origin, xid)
+  await other.agent.query('SELECT allwrite.prepare_oids($1)', [settings])
+  await creating.resume()
+  const { rows } = await other.user.query(`SELECT 'running'::regclass::oid::bigint % 1024 / 128 AS slot`)
+  assert.deepEqual(rows, (await other.agent.query('SELECT allwrite.own_oid_slot()::bigint AS slot')).rows)
+  await replicateTransaction(origin, xid, other)
+  await other.user.query('ROLLBACK')
+  const oidOn = async ({ agent }: TestNode) => (await agent.query(`SELECT 'public.meanwhile'::regclass::oid`)).rows
+  assert.deepEqual(await oidOn(other), await oidOn(origin))
 })

@@ -82,7 +82,7 @@ REVOKE ALL ON FUNCTION allwrite.oid_list(bigint, bigint) FROM PUBLIC;
 -- it was created.
 CREATE OR REPLACE FUNCTION allwrite.prepare_oids(settings jsonb) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE first bigint := settings ->> 'allwrite.first_oid';
+DECLARE first bigint := settings ->> 'allwrite.first_oid'; moved bigint;
 BEGIN
   PERFORM allwrite.reach_oid(first);
   IF NOT settings ? 'allwrite.objects' OR allwrite.oid_distance(allwrite.reached_oid(first::oid), first) = 1
@@ -94,7 +94,11 @@ BEGIN
      AND allwrite.oid_distance(allwrite.reached_oid(first::oid), first) > 128 THEN
     RETURN;
   END IF;
-  PERFORM set_config('allwrite.reached_oid', allwrite.enter_local_oids()::text, true);
+  -- If the command could take the origin's OIDs, the counter must move, even during a local command.
+  moved := CASE WHEN settings ? 'allwrite.renumber'
+      OR allwrite.oid_distance(allwrite.reached_oid(first::oid), first) <= 16
+    THEN allwrite.enter_local_oids() ELSE allwrite.try_to_move_oids(NULL) END;
+  IF moved IS NOT NULL THEN PERFORM set_config('allwrite.reached_oid', moved::text, true); END IF;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.prepare_oids(jsonb) FROM PUBLIC;
 

@@ -10,8 +10,11 @@
  *   since the counters were last level, and at most 1024, which takes 2 ms.
  * - A node that is 500,000 or more OIDs behind does not catch up, because that would delay all later records by a
  *   second.
- * - A command that creates temporary objects takes its OIDs wherever the counter then stands. So a node does not catch
- *   up either while it has such commands, and its own commands let them finish before they move the counter.
+ * - A running command takes its OIDs wherever the counter then stands. So a replay does not move the counter while a
+ *   local transaction with such a command is open. All databases share the counter, so they exclude each other with
+ *   a lock on a shared catalog that is rarely used.
+ * - A node does not catch up either if it has recently created temporary objects, and its own commands let those
+ *   finish before they move the counter.
  * - The counter wraps around from 2^32 - 1 to 16384. After that, older objects have higher OIDs than new ones, so OIDs
  *   are compared by their distance on that ring.
  * - pg_nextoid() is called a thousand times in a row, directly and not through a wrapper. It looks up each OID in a
@@ -119,9 +122,11 @@ REVOKE ALL ON FUNCTION allwrite.has_temporary_ddl() FROM PUBLIC;
 -- Enters a block of this node for a client's command. If other nodes run DDL too, one session at a time moves the
 -- counter, after the last temporary object has had 50 ms to take its OIDs.
 CREATE OR REPLACE FUNCTION allwrite.enter_own_oids(lead integer, is_temporary boolean) RETURNS bigint
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 AS $$
 DECLARE slot integer := allwrite.own_oid_slot(); at bigint;
 BEGIN
+  -- Without blocks, other nodes' OIDs are equal only if the replay catches up.
+  IF slot IS NOT NULL THEN LOCK pg_shseclabel IN ACCESS SHARE MODE; END IF;
   IF (is_temporary OR allwrite.has_temporary_ddl()) AND allwrite.ms_since('allwrite.oids_replayed') < 600000 THEN
     BEGIN
       -- The exception below releases the lock.
@@ -213,16 +218,29 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.first_oid() FROM PUBLIC;
 
+-- Moves the counter for a replay, to just before `first`, or to a local block if that is NULL. Returns the last OID
+-- that it has consumed, or NULL if a local command may be taking OIDs (enter_own_oids).
+CREATE OR REPLACE FUNCTION allwrite.try_to_move_oids(first bigint) RETURNS bigint
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE at bigint; distance bigint;
+BEGIN
+  -- The exception below releases the lock.
+  LOCK pg_shseclabel IN ACCESS EXCLUSIVE MODE NOWAIT;
+  at := CASE WHEN first IS NULL THEN allwrite.enter_local_oids() ELSE allwrite.consume_oids(1) END;
+  distance := allwrite.oid_distance(at, first);
+  IF distance BETWEEN 2 AND 499999 THEN at := allwrite.consume_oids(distance - 1); END IF;
+  RAISE SQLSTATE 'AW00S';
+EXCEPTION WHEN lock_not_available OR SQLSTATE 'AW00S' THEN RETURN at;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.try_to_move_oids(bigint) FROM PUBLIC;
+
 -- Called on other nodes before the replay. Advances the counter to just before `first` if it can, and records in allwrite.reached_oid where it then stands.
 CREATE OR REPLACE FUNCTION allwrite.reach_oid(first bigint) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  at bigint := allwrite.consume_oids(1);
-  distance bigint := allwrite.oid_distance(at, first);
+  at bigint := coalesce(CASE WHEN NOT allwrite.has_temporary_ddl() THEN allwrite.try_to_move_oids(first) END,
+    allwrite.consume_oids(1));
 BEGIN
-  IF distance BETWEEN 2 AND 499999 AND NOT allwrite.has_temporary_ddl() THEN
-    at := allwrite.consume_oids(distance - 1);
-  END IF;
   PERFORM set_config('allwrite.reached_oid', at::text, true), set_config('allwrite.replayed_oid', '', true);
   PERFORM allwrite.note_time('allwrite.oids_met'), allwrite.note_time('allwrite.oids_replayed');
 END $$;
