@@ -149,6 +149,8 @@ export interface NodeMonitor {
 
 export interface DatabaseHost extends NodeServices {
   readonly database: DatabaseId
+  /** The database's OID on this server. */
+  readonly oid: number
   readonly name: string
   /** Runs a query in this database. */
   readonly query: Query
@@ -215,6 +217,8 @@ export interface CaptureWatch {
 
 export interface ServingHost extends NodeServices {
   readonly database: DatabaseId
+  /** The database's OID on this server. */
+  readonly oid: number
   readonly name: string
   readonly schema: SchemaCache
   readonly nodeApi: NodeApi

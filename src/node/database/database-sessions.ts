@@ -356,6 +356,7 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
     const host: ServingHost = {
       ...context,
       database: id,
+      oid: owner.oid,
       name,
       schema: owner.schema,
       nodeApi,

@@ -260,11 +260,12 @@ interface OpenFeatures {
 
 function openFeatures(core: Core, { applier, helpers, connect }: Appliers, sessions: LazySessions): OpenFeatures {
   const { context, query, schema, numbers, localSessions, state, onLost } = core
-  const { id, name } = core.identity
+  const { id, oid, name } = core.identity
   const closers: (() => void)[] = []
   const host: DatabaseHost = {
     ...context,
     database: id,
+    oid,
     name,
     query,
     schema,

@@ -6,8 +6,6 @@ import { startLoadSampler } from './load-sampler.ts'
 import { executeRequest } from './requests.ts'
 import { createActivityUpcalls, createResponseDir, responseDirName } from './upcall.ts'
 
-const oidSql = 'SELECT oid::text FROM pg_database WHERE datname = current_database()'
-
 export const activity: Feature = {
   builtinSql: [
     sqlFile('features/activity/upcall.sql', { upcallSqlState, responseDirName }),
@@ -25,8 +23,8 @@ export const activity: Feature = {
     const dir = createResponseDir(node.server.socketPath)
     return {
       monitor: () => ({ status: () => ({ load: latestLoad() }) }),
-      async serve({ query, onClose, onLost }) {
-        const database = { oid: String((await query(oidSql))[0]?.['oid']), query }
+      serve({ oid, query, onClose, onLost }) {
+        const database = { oid: String(oid), query }
         onClose(cluster.addDatabase(database))
         return {
           upcalls: ({ pid }) => [

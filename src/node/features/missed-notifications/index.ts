@@ -15,24 +15,21 @@ interface BackendRequest {
   readonly words: readonly string[]
 }
 
-const oidSql = 'SELECT oid::text FROM pg_database WHERE datname = current_database()'
-
 export const missedNotifications: Feature = {
   builtinSql:
     moveBuiltinSql('pg_listening_channels', '') +
     sqlFile('features/missed-notifications/schema.sql', { markChannel, request }),
   start({ peers, journal, order, closing }) {
-    const databases = new Map<string, DatabaseId>()
+    const databases = new Map<number, DatabaseId>()
     peers.handle(request, async (body) => {
       const { databaseOid, role, words } = body as BackendRequest
-      const [database, [first = '', last = '']] = [databases.get(databaseOid), words]
+      const [database, [first = '', last = '']] = [databases.get(Number(databaseOid)), words]
       if (role !== proxyRole || database === undefined)
         throw new AllwriteError('configuration', 'only a proxy can read earlier notifications')
       return readNotifications({ journal, order, database, signal: closing }, () => order.applied, first, last)
     })
     return {
-      async serve({ query, database, onClose }) {
-        const oid = String((await query(oidSql))[0]?.['oid'])
+      serve({ oid, database, onClose }) {
         databases.set(oid, database)
         onClose(() => databases.delete(oid))
         return {}

@@ -99,7 +99,7 @@ const serve = async (
   })
   // Replace ranges that a crash has voided before the first client needs them.
   await poll()
-  await positions.serve()
+  positions.serve()
   signal.throwIfAborted()
   const timer = setInterval(() => {
     if (nodeApi.serving) void poll()

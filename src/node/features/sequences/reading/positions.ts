@@ -16,14 +16,13 @@ const reportsRequest = 'sequence-reports'
 /** How long a node waits until it has applied what another node has, in ms. */
 const lagMsMax = 1_000
 
-const oidSql = 'SELECT oid::text FROM pg_database WHERE datname = current_database()'
 const reportsSql = 'SELECT r::text AS report FROM allwrite.sequence_reports($1) r'
 const readableSql = `SELECT name FROM allwrite.range
   WHERE (sequence = $1 OR $1 = 0) AND ($2::name IS NULL OR has_sequence_privilege($2, sequence, 'SELECT, USAGE'))`
 
 export interface Positions {
   /** Starts to respond to the database's backends. */
-  serve(): Promise<void>
+  serve(): void
   /** Returns undefined if the sequence is unknown or locked. */
   of(oid: string): Promise<SequencePosition | undefined>
   /** Resolves when the nearby nodes have applied all that this node has, or have taken too long. */
@@ -80,7 +79,7 @@ const collect = async (host: DatabaseHost, oid: string, role: string | null, isD
 /** Registers the node's handlers. Returns the function that adds an open database. */
 export const servePositions = (node: NodeServices): ((host: DatabaseHost) => Positions) => {
   const hosts = new Map<DatabaseId, DatabaseHost>()
-  const ids = new Map<string, DatabaseId>()
+  const ids = new Map<number, DatabaseId>()
   const hostOf = (database: DatabaseId | undefined): DatabaseHost => {
     const host = database === undefined ? undefined : hosts.get(database)
     if (host === undefined) throw new AllwriteError('unavailable', 'the database is not open')
@@ -94,7 +93,7 @@ export const servePositions = (node: NodeServices): ((host: DatabaseHost) => Pos
   })
   node.peers.handle(positionsUpcall, async (body) => {
     const { databaseOid, role, words } = body as BackendRequest
-    const rows = await collect(hostOf(ids.get(databaseOid)), words[0] ?? '', role, words[1] === 'true')
+    const rows = await collect(hostOf(ids.get(Number(databaseOid))), words[0] ?? '', role, words[1] === 'true')
     const entries = rows.map(({ own, position }) =>
       [` ${own.oid}`, own.called ? own.position : '', position.value, position.called].join(':'),
     )
@@ -104,10 +103,9 @@ export const servePositions = (node: NodeServices): ((host: DatabaseHost) => Pos
     hosts.set(host.database, host)
     host.onClose(() => hosts.delete(host.database))
     return {
-      async serve() {
-        const oid = String((await host.query(oidSql))[0]?.['oid'])
-        ids.set(oid, host.database)
-        host.onClose(() => ids.delete(oid))
+      serve() {
+        ids.set(host.oid, host.database)
+        host.onClose(() => ids.delete(host.oid))
       },
       of: async (oid) => (await collect(host, oid, null, false))[0]?.position,
       async appliedElsewhere() {
