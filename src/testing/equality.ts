@@ -11,7 +11,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import type pg from 'pg'
 import type { Cluster } from './cluster.ts'
 import { unobserved } from './conflict-check.ts'
-import { until } from './wait.ts'
+import { until, untilSucceeds } from './wait.ts'
 
 /** The part of a cluster that a comparison needs. */
 export type Comparable = Pick<Cluster, 'nodes' | 'connect' | 'status'>
@@ -256,7 +256,7 @@ const assertSame = async <T>(
   if (atOnce !== undefined) return atOnce
   await waitForQuiescence(cluster, msMax)
   try {
-    return await until('all nodes answer the same', look, { msMax: Math.min(msMax, sameMsMax), everyMs: 100 })
+    return await untilSucceeds('all nodes answer the same', look, { msMax: Math.min(msMax, sameMsMax), everyMs: 100 })
   } catch (error) {
     if (answers.size === cluster.nodes.length) compare() // shows the difference itself
     throw error

@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { listMembers, removeMember, fetchMemberStatus, type EtcdMember, type MemberStatus } from '../etcd/index.ts'
 import type { EtcdAddress } from '../journal/etcd/address.ts'
 import type { Cluster } from './cluster.ts'
-import { until } from './wait.ts'
+import { until, untilSucceeds } from './wait.ts'
 
 const addressOf = (target: Cluster, caller: Cluster = target): EtcdAddress => {
   const file = (name: string): string => join(caller.dir, 'tls', name)
@@ -20,7 +20,7 @@ const addressOf = (target: Cluster, caller: Cluster = target): EtcdAddress => {
 
 /** Returns the member list that `machine` reports. It must be a voting member. Waits for a quorum. */
 export const etcdMembersOf = (machine: Cluster): Promise<readonly EtcdMember[]> =>
-  until('etcd lists its members', async () => (await listMembers(addressOf(machine))).members)
+  untilSucceeds('etcd lists its members', async () => (await listMembers(addressOf(machine))).members)
 
 /** Requests the status of the member of `target` with the certificate of `caller`. */
 export const etcdStatusAt = (target: Cluster, caller: Cluster): Promise<MemberStatus> =>

@@ -9,7 +9,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import type { TestContext } from 'node:test'
 import { isAlive } from './processes.ts'
-import { until } from './wait.ts'
+import { until, untilSucceeds } from './wait.ts'
 
 interface Hung {
   readonly run: ChildProcess
@@ -34,7 +34,7 @@ const runHanging = async (context: TestContext, start: string, silentMsMax?: num
     await drain(['hangs.mjs'], ${JSON.stringify({ root, results: [], silentMsMax })})`
   const run = spawn(process.execPath, ['--input-type=module', '-e', code], { stdio: 'ignore' })
   const ended = once(run, 'exit')
-  const pids = await until('the file has started its processes', (): number[] =>
+  const pids = await untilSucceeds('the file has started its processes', (): number[] =>
     JSON.parse(readFileSync(started, 'utf8')),
   )
   assert(pids.every(isAlive))

@@ -23,7 +23,7 @@ import { readMetrics, withConflictCheck } from './conflict-check.ts'
 import { assertAllEqual } from './equality.ts'
 import { servingPids } from './convergence.ts'
 import { run } from './tools.ts'
-import { until } from './wait.ts'
+import { untilSucceeds } from './wait.ts'
 
 /** The part of the cluster interface that is safe to share. */
 export type SharedCluster = Pick<Cluster, 'url' | 'nodes' | 'urlOf' | 'connect' | 'status'> & AsyncDisposable
@@ -62,7 +62,7 @@ const openDatabase = async (dir: string): Promise<SharedCluster> => {
   }
   const administer = async (sql: string): Promise<void> => {
     // If the machine is overloaded for a second, its servers count as unresponsive and new connections are rejected.
-    const client = await until('node 1 takes connections', () => connectTo(urlOf(1, 'postgres')))
+    const client = await untilSucceeds('node 1 takes connections', () => connectTo(urlOf(1, 'postgres')))
     try {
       await client.query(sql)
     } finally {

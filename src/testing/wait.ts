@@ -21,23 +21,37 @@ export interface UntilOptions {
 /** The `code` of a timeout that a retry may excuse (scripts/test/retry.mjs). */
 const slowCode = 'ERR_ONLY_SLOW'
 
+type NotYet = false | undefined
+
 /**
- * Polls `look` until it returns a value other than undefined or false, and returns that value. An error from `look`
- * counts as "not yet", and the last one becomes the cause of the timeout error.
+ * Rejects a condition that could hold by mistake: one that may return null or an untyped value, such as a query's, or that has no
+ * result for "not yet", such as a list of rows.
+ */
+type Decisive<Seen> = null extends Seen
+  ? { readonly error: 'compare the value, because it may be null' }
+  : [Extract<Seen, boolean | undefined>] extends [never]
+    ? { readonly error: 'return false or undefined for "not yet", or use untilSucceeds' }
+    : unknown
+
+export type Condition<Result> = (() => Result) & Decisive<Awaited<Result>>
+
+/**
+ * Polls `look` until it returns a value other than false or undefined, and returns that value. An error from `look`
+ * counts as "not yet", and the last one becomes the cause of the timeout error. So does a null that its type has not declared.
  *
  * @throws Error that includes `what`, if the deadline passes
  */
-export const until = async <T>(
+export const until = async <Result>(
   what: string,
-  look: () => Promise<T | undefined | false> | T | undefined | false,
+  look: Condition<Result>,
   { msMax = 60_000, everyMs = 20, isOnlySlow }: UntilOptions = {},
-): Promise<T> => {
+): Promise<Exclude<Awaited<Result>, NotYet>> => {
   const deadline = performance.now() + msMax
   let cause: unknown
   for (;;) {
     try {
       const seen = await look()
-      if (seen !== undefined && seen !== false) return seen
+      if (seen !== undefined && seen !== null && seen !== false) return seen as Exclude<Awaited<Result>, NotYet>
       cause = undefined
     } catch (error) {
       cause = error
@@ -50,6 +64,16 @@ export const until = async <T>(
     }
     await delay(everyMs)
   }
+}
+
+/** Repeats `attempt` until it does not throw, and returns its result, whatever that is. See {@link until}. */
+export const untilSucceeds = async <Result>(
+  what: string,
+  attempt: () => Result | Promise<Result>,
+  options?: UntilOptions,
+): Promise<Result> => {
+  const look = async (): Promise<{ readonly result: Result } | undefined> => ({ result: await attempt() })
+  return (await until(what, look, options)).result
 }
 
 /**

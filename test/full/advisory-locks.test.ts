@@ -71,8 +71,10 @@ const loseOnce = async (client: Client, other: Client, watcher: Client, body: st
     update stock set n = n + 1 where id = 20; perform pg_advisory_xact_lock(900); end $$`)
   await watcher.query('select pg_advisory_lock(900)')
   const outcome = outcomeOf(client.query('select contend()'))
-  await until('the function waits', () =>
-    valueOf(watcher, 'select exists (select from pg_locks where objid = 900 and not granted)'),
+  await until(
+    'the function waits',
+    async () =>
+      (await valueOf(watcher, 'select exists (select from pg_locks where objid = 900 and not granted)')) === true,
   )
   await other.query('update stock set n = n + 1 where id = 20')
   await watcher.query('select pg_advisory_unlock(900)')

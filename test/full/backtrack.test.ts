@@ -10,7 +10,7 @@ import { needsCluster, startCluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { needsEtcd } from '#testing/etcd.ts'
 import { waitForAllServing } from '#testing/convergence.ts'
-import { runFor, until } from '#testing/wait.ts'
+import { runFor, until, untilSucceeds } from '#testing/wait.ts'
 
 const rows = 30_000
 
@@ -66,7 +66,7 @@ test(
       process.kill(pid(), 'SIGKILL')
       await going
       await waitForAllServing(cluster)
-      await until('the same command ends', () => ask(1, 'select * from allwrite.backtrack($1)', [at]))
+      await untilSucceeds('the same command ends', () => ask(1, 'select * from allwrite.backtrack($1)', [at]))
       reading = false
       await reader
       assert(read > 0)

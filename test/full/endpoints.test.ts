@@ -18,7 +18,7 @@ import { freePorts } from '#testing/ports.ts'
 import { signal } from '#testing/processes.ts'
 import { startProxy } from '#testing/proxy.ts'
 import { libpqEnv, missing, run } from '#testing/tools.ts'
-import { assertInTime, until } from '#testing/wait.ts'
+import { assertInTime, until, untilSucceeds } from '#testing/wait.ts'
 
 const skip = needsCluster
 /** The maximum failover time of the pinned endpoint after its writer dies, ms. bench/pinned.mjs measures it. */
@@ -312,7 +312,7 @@ test('while the cluster is paused, clients wait and none fails', { skip }, async
 
 /** Retries a write through a pinned endpoint until it is acknowledged, and returns the node that ran it. */
 const writeThrough = (url: string, id: number): Promise<string> =>
-  until('the pinned endpoint writes', async () => {
+  untilSucceeds('the pinned endpoint writes', async () => {
     const client = await connect(url)
     try {
       await client.query('insert into seen values ($1) on conflict do nothing', [id])

@@ -13,7 +13,7 @@ import { withClient } from '#testing/client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { needsEtcd } from '#testing/etcd.ts'
 import { createTestBed, enterTestBed, needsTestBed } from '#testing/test-bed/network-namespaces.ts'
-import { runFor, until } from '#testing/wait.ts'
+import { runFor, until, untilSucceeds } from '#testing/wait.ts'
 import { patiently, typedMachine } from './typed-machine.ts'
 
 enterTestBed()
@@ -72,7 +72,7 @@ const startWriters = (machines: Three): AsyncDisposable => {
 }
 
 const untilThreeVotes = (machine: Machine) =>
-  until(
+  untilSucceeds(
     'three machines vote',
     async () => {
       const status = await statusOf(machine)
@@ -138,7 +138,7 @@ const accidents: Readonly<Record<string, (machines: Three) => Promise<void>>> = 
     const [survivor, ...others] = machines
     await survivor.powerOff()
     bed?.partition(survivor.host)
-    const stale = await until('the others commit', () => write(others[0]), patiently)
+    const stale = await untilSucceeds('the others commit', () => write(others[0]), patiently)
     await recover(survivor)
     for (const machine of others) await machine.untilOutput(/the cluster was recovered without this machine/)
     bed?.heal()

@@ -16,7 +16,7 @@ import { needsEtcd } from '#testing/etcd.ts'
 import { etcdMembersOf, etcdStatusAt, removeEtcdMember } from '#testing/managed-etcd.ts'
 import { isAlive, processesOf, signal } from '#testing/processes.ts'
 import { run } from '#testing/tools.ts'
-import { until } from '#testing/wait.ts'
+import { until, untilSucceeds } from '#testing/wait.ts'
 
 const skip = needsCluster || needsEtcd
 const options = { skip, timeout: 300_000 }
@@ -35,7 +35,7 @@ const voters = async (at: number): Promise<readonly string[]> =>
 
 /** Waits until etcd and `status` agree on these voting members, and all of them respond. */
 const untilVoters = (at: number, ...names: readonly string[]): Promise<readonly string[]> =>
-  until(
+  untilSucceeds(
     `the voting members are ${names.join(', ')}`,
     async () => {
       const real = await voters(at)
@@ -55,7 +55,7 @@ const untilVoters = (at: number, ...names: readonly string[]): Promise<readonly 
 
 /** Repeats the command while the machine still counts as running. Returns its output. */
 const remove = (number: number, at: number): Promise<string> =>
-  until(
+  untilSucceeds(
     `m${number} is removed`,
     async () => {
       const args = ['remove', `m${number}`, '--for-good', '--data', m(at).dir]
@@ -67,7 +67,7 @@ const remove = (number: number, at: number): Promise<string> =>
   )
 
 const commit = async (): Promise<void> => {
-  await until(
+  await untilSucceeds(
     'a commit succeeds',
     () => withClient(m(1).url, (client) => client.query('insert into t default values')),
     patiently,

@@ -8,7 +8,7 @@ import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { outcomeOf } from '#testing/errors.ts'
 import { startProxy, type ProxyProcess } from '#testing/proxy.ts'
-import { until } from '#testing/wait.ts'
+import { until, untilSucceeds } from '#testing/wait.ts'
 
 const skip = needsCluster
 let cluster: Cluster
@@ -222,7 +222,7 @@ test('terminating the listed sessions of a role also ends its clients that have 
   // Without a pause, the termination often hits a backend that is still logging in.
   await until(
     'the new write node lists the role',
-    () => value(admin, `select bool_and(node = 'n${writeNode}') is true ${listed}`),
+    async () => (await value(admin, `select bool_and(node = 'n${writeNode}') is true ${listed}`)) === true,
     { everyMs: 0 },
   )
   await admin.query(`select pg_terminate_backend(pid) ${listed}`)
@@ -334,7 +334,7 @@ test('inet_client_addr() and its siblings describe the client’s own connection
   }
   const bases = [cluster.url, cluster.url, narrow.url, narrow.url]
   const clients = await Promise.all(bases.map((base) => open(base)))
-  await until('n2 has the table', () => visit(cluster.urlOf(2), ['select count(*) + 1 from audit']))
+  await untilSucceeds('n2 has the table', () => visit(cluster.urlOf(2), ['select count(*) + 1 from audit']))
   await Promise.all([...clients, await open(cluster.urlOf(2))].map(check))
   await move()
   await Promise.all(clients.map(check))

@@ -22,7 +22,7 @@ import { assertAllEqual } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
 import { isAlive, signal } from '#testing/processes.ts'
 import { run } from '#testing/tools.ts'
-import { until } from '#testing/wait.ts'
+import { until, untilSucceeds } from '#testing/wait.ts'
 import { codeOf, rdsAccessOf, rdsClient, waiting, type RdsAccess } from './rds-client.ts'
 
 const root = mkdtempSync(join(tmpdir(), 'allwrite-rds-'))
@@ -277,7 +277,7 @@ test('a custom endpoint opens, changes and closes at run time', { skip }, async 
   await rds.modifyDBClusterEndpoint({ ...reports, ExcludedMembers: ['n2'] })
   await until('the endpoint uses n1', async () => (await nodeAt(address)) === 'n1', poll)
   await rds.modifyDBClusterEndpoint({ ...reports, EndpointType: 'ANY' })
-  await until('the endpoint accepts writes', () => query(address, 'update items set id = id'), poll)
+  await untilSucceeds('the endpoint accepts writes', () => query(address, 'update items set id = id'), poll)
   await rds.deleteDBClusterEndpoint(reports)
   assert.deepEqual(await described(), [])
   await until('the port is closed', async () => (await outcomeOf(query(address, 'select'))) === 'ECONNREFUSED', poll)
@@ -296,7 +296,7 @@ test('a custom endpoint never hangs after its last member is deleted', { skip },
   })
   await rds.deleteDBInstance(last)
   await waitUntilDBInstanceDeleted(waiting(rds), last)
-  await until('the endpoint uses the other nodes', () => nodeAt(Endpoint), poll)
+  await until('the endpoint uses the other nodes', async () => typeof (await nodeAt(Endpoint)) === 'string', poll)
   assert.equal(await status(), 'available')
 
   await withClient(cluster.url.replace(new URL(cluster.url).host, Endpoint), async (session) => {
@@ -356,7 +356,7 @@ test('a proxy enforces its own settings, which survive a restart', { skip }, asy
   )
 
   await rds.modifyDBProxy({ DBProxyName: 'strict', Auth: [{ IAMAuth: 'DISABLED' }] })
-  await until('passwords work', () => query(address, 'select', { ssl }), poll)
+  await untilSucceeds('passwords work', () => query(address, 'select', { ssl }), poll)
   assert.equal(await outcomeOf(query(address, 'select')), '28000')
   await rds.deregisterDBProxyTargets({ ...strict, DBClusterIdentifiers: ['shop'] })
   await until('the port is closed', async () => (await outcomeOf(query(address, 'select'))) === 'ECONNREFUSED', poll)

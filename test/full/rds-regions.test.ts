@@ -5,7 +5,7 @@ import type { RDS } from '@aws-sdk/client-rds'
 import { awsCli, awsEnv, needsPackages, runAws } from '#testing/aws-clients.ts'
 import { withClient } from '#testing/client.ts'
 import { needsCluster as skip, startCluster, type Cluster } from '#testing/cluster.ts'
-import { until } from '#testing/wait.ts'
+import { until, untilSucceeds } from '#testing/wait.ts'
 import { codeOf, rdsAccessOf, rdsClient, type RdsAccess } from './rds-client.ts'
 
 const poll = { everyMs: 200, msMax: 180_000 }
@@ -111,7 +111,7 @@ test('if the primary region is lost, only a failover with AllowDataLoss replaces
   const { GlobalCluster } = await inUs.failoverGlobalCluster({ ...to('us'), AllowDataLoss: true })
   assert.deepEqual([GlobalCluster?.Status, GlobalCluster?.FailoverState?.IsDataLossAllowed], ['failing-over', true])
   await primaryIs('us', inUs)
-  await until(
+  await untilSucceeds(
     'the new primary region accepts writes',
     () => sql(us, 'insert into items values (3) on conflict do nothing'),
     poll,

@@ -12,7 +12,7 @@ import { errorOf, fieldsOf, outcomeOf } from '#testing/errors.ts'
 import { comparableCluster, waitForAllMachinesServing, type Machine } from '#testing/test-bed/machines.ts'
 import { createTestBed, enterTestBed, needsTestBed, type TestBed } from '#testing/test-bed/network-namespaces.ts'
 import { readerUrlOf, startRegions, type RegionsCluster } from '#testing/test-bed/regions.ts'
-import { until } from '#testing/wait.ts'
+import { until, untilSucceeds } from '#testing/wait.ts'
 
 const skip = needsCluster || needsTestBed
 if (skip === false) enterTestBed()
@@ -59,7 +59,7 @@ const assertRoles = async (primary: Machine, secondary: Machine): Promise<void> 
 /** Runs DDL while a transaction in the other region has read the table. */
 const alterBesideReader = async (t: TestContext, table: string, origin: Machine, other: Machine) => {
   await rowsOf(origin.cluster.url, `create table ${table} (id int primary key)`)
-  await until('the table is replicated', () => rowsOf(other.cluster.url, `table ${table}`))
+  await untilSucceeds('the table is replicated', () => rowsOf(other.cluster.url, `table ${table}`))
   const reader = await connect(t, other.nodeUrl)
   await reader.query(`begin; table ${table}`)
   const writer = await connect(t, origin.cluster.url)
@@ -74,7 +74,7 @@ test('endpoints use the nodes of their region, and every pinned endpoint leads t
 test('DDL waits for a reader in the primary region, but not for one in a secondary region', options, async (t) => {
   const far = await alterBesideReader(t, 'read_far', us, eu)
   assert.equal(far.outcome, 'ok')
-  await until('the DDL is applied', () => rowsOf(eu.cluster.url, 'select n from read_far'))
+  await untilSucceeds('the DDL is applied', () => rowsOf(eu.cluster.url, 'select n from read_far'))
   const near = await alterBesideReader(t, 'read_near', eu, us)
   assert.equal(near.outcome, '55P03')
   await near.reader.query('commit')
@@ -105,7 +105,7 @@ test(
       eu.cluster.url,
       'create table outbox (id bigserial primary key, xid xid8 unique default pg_current_xact_id())',
     )
-    await until('the tables are replicated', () => rowsOf(us.cluster.url, 'table outbox'))
+    await untilSucceeds('the tables are replicated', () => rowsOf(us.cluster.url, 'table outbox'))
     const statements = ['update hot set n = n + 1', 'insert into outbox default values']
     const committed = [0, 0]
     let farAttempts = 0
@@ -125,7 +125,7 @@ test(
     assert.deepEqual(await rowsOf(eu.cluster.url, 'select n, (select count(*)::int from outbox) from hot'), [committed])
     assert.deepEqual(await pids(), before)
     // Without competition, the secondary region gets a transaction ID.
-    await until('the secondary region inserts', () => rowsOf(eu.cluster.url, statements[1]!))
+    await untilSucceeds('the secondary region inserts', () => rowsOf(eu.cluster.url, statements[1]!))
   },
 )
 
@@ -133,7 +133,7 @@ test('status, metrics and the Aurora functions show both regions to any role', o
   await rowsOf(us.cluster.url, `create role watcher login password 'watcher'`)
   for (const machine of [us, eu]) {
     const url = Object.assign(new URL(machine.cluster.url), { username: 'watcher', password: 'watcher' }).href
-    await until('the role is replicated', () => rowsOf(url, 'select'))
+    await untilSucceeds('the role is replicated', () => rowsOf(url, 'select'))
     assert.deepEqual(
       await rowsOf(
         url,

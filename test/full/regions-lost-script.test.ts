@@ -6,7 +6,7 @@ import { needsCluster } from '#testing/cluster.ts'
 import { startMachine, type Machine } from '#testing/test-bed/machines.ts'
 import { createTestBed, enterTestBed, needsTestBed } from '#testing/test-bed/network-namespaces.ts'
 import { missing, run } from '#testing/tools.ts'
-import { until } from '#testing/wait.ts'
+import { until, untilSucceeds } from '#testing/wait.ts'
 
 const skip = needsCluster || needsTestBed || missing('psql')
 if (skip === false) enterTestBed()
@@ -65,7 +65,7 @@ test(
       'insert into child values (1)',
     ])
     await newPrimary.command(['region', 'failover', 'eu', '--allow-data-loss'])
-    await until('the new primary serves', () => rowsOf(eu, 'select'))
+    await untilSucceeds('the new primary serves', () => rowsOf(eu, 'select'))
     await runAll(eu, [
       'update account set balance = balance - 50 where id in (1, 3)',
       'delete from account where id = 2',

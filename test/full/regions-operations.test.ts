@@ -20,7 +20,7 @@ import { createTestBed, enterTestBed, needsTestBed, switchAddress } from '#testi
 import type { TestBed } from '#testing/test-bed/network-namespaces.ts'
 import { startRegions, type RegionsCluster } from '#testing/test-bed/regions.ts'
 import { run } from '#testing/tools.ts'
-import { until } from '#testing/wait.ts'
+import { until, untilSucceeds } from '#testing/wait.ts'
 import { primaryOf, waitUntilSettled } from './regions-checks.ts'
 
 const skip = needsCluster || needsTestBed
@@ -83,7 +83,7 @@ test('DDL, a large transaction, a bulk load and a backup continue across switcho
     const [large, bulk] = [`large_${round}`, `bulk_${round}`]
     tables.push(large, bulk)
     await query(to.cluster.url, `create table ${large} (id int primary key, v text)`)
-    await until('the table is replicated', () => query(from.cluster.url, `table ${large}`))
+    await untilSucceeds('the table is replicated', () => query(from.cluster.url, `table ${large}`))
     const clients = await Promise.all((round === 1 ? [from, to, to] : [to, from, from]).map((one) => connect(t, one)))
     await clients[0]!.query('begin')
     await clients[0]!.query(`insert into ${large} ${rows}`)

@@ -4,13 +4,13 @@ import { after, before, test } from 'node:test'
 import type pg from 'pg'
 import { startCluster, type Cluster } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
-import { until } from '#testing/wait.ts'
+import { untilSucceeds } from '#testing/wait.ts'
 
 let cluster: Cluster
 let admin: pg.Client
 let app: pg.Client
 const open = async (database: string): Promise<pg.Client> => {
-  const client = await until(`node 2 serves ${database}`, () => cluster.connect(2, database))
+  const client = await untilSucceeds(`node 2 serves ${database}`, () => cluster.connect(2, database))
   return client.on('error', () => undefined)
 }
 const onFirstNode = async (text: string): Promise<unknown> => {

@@ -99,7 +99,8 @@ test('a cancel request works on any remote proxy, but only with the right key', 
   await using other = await startReady(args)
   await using client = await open(proxy.urlFor(cluster))
   await using observer = await open(proxy.urlFor(cluster))
-  const isSleeping = () => valueOf(observer, `select count(*) = 1 from pg_stat_activity where wait_event = 'PgSleep'`)
+  const isSleeping = async () =>
+    (await valueOf(observer, `select count(*) = 1 from pg_stat_activity where wait_event = 'PgSleep'`)) === true
   for (const url of [proxy.urlFor(cluster), other.urlFor(cluster)]) {
     const cancelled = assert.rejects(client.query('select pg_sleep(100)'), { code: '57014' })
     await until('the statement runs', isSleeping)
@@ -114,7 +115,8 @@ test('a cancel request passes between built-in, additional and remote proxies', 
   await using first = await startProxy(cluster, 'cluster')
   await using second = await startProxy(cluster, 'cluster')
   await using observer = await open(cluster.url)
-  const isSleeping = () => valueOf(observer, `select count(*) = 1 from pg_stat_activity where wait_event = 'PgSleep'`)
+  const isSleeping = async () =>
+    (await valueOf(observer, `select count(*) = 1 from pg_stat_activity where wait_event = 'PgSleep'`)) === true
   const urls = [cluster.url, first.url, second.url, proxy.urlFor(cluster)]
   for (const own of urls) {
     await using client = await open(own)

@@ -30,7 +30,10 @@ const readNodeOf = (client: Client) => value(client, `begin read only; ${nodeSql
 const moveTo = (node: number, ...args: string[]) => cluster.command(['write-node', `n${node}`, ...args])
 const blockedOn = async (node: number): Promise<void> => {
   const watcher = await open(node)
-  await until('a session waits', () => value(watcher, 'select exists (select from pg_locks where not granted)'))
+  await until(
+    'a session waits',
+    async () => (await value(watcher, 'select exists (select from pg_locks where not granted)')) === true,
+  )
 }
 
 before(async () => {

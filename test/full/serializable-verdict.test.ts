@@ -42,7 +42,7 @@ const whileAppending = async (pivot: Client, hasVerdict: string, work: () => Pro
   signal(cluster.journalPid(), 'SIGSTOP')
   const outcome = outcomeOf(pivot.query('commit'))
   try {
-    await until('the server has decided', () => value(watcher, hasVerdict))
+    await until('the server has decided', async () => (await value(watcher, hasVerdict)) === true)
     await work()
   } finally {
     signal(cluster.journalPid(), 'SIGCONT')
@@ -84,8 +84,10 @@ describe('a SERIALIZABLE transaction with an outdated read', { skip: needsCluste
       ] as const) {
         await other.query('select pg_advisory_lock(5)')
         const outcome = outcomeOf(pivot.query(block(work)))
-        await until('the pivot has read', () =>
-          value(other, `select count(*) > 0 from pg_locks where not granted and objid = 5`),
+        await until(
+          'the pivot has read',
+          async () =>
+            (await value(other, `select count(*) > 0 from pg_locks where not granted and objid = 5`)) === true,
         )
         await other.query('insert into source values (1)')
         await other.query(block(concurrent))
@@ -194,7 +196,10 @@ describe('a SERIALIZABLE transaction with an outdated read', { skip: needsCluste
       const [blocker, watcher] = [await open(), await open()]
       await blocker.query('begin; lock table allwrite.agent_secret')
       const outcome = outcomeOf(pivot.query('commit'))
-      await until('the pivot waits', () => value(watcher, 'select exists (select from pg_locks where not granted)'))
+      await until(
+        'the pivot waits',
+        async () => (await value(watcher, 'select exists (select from pg_locks where not granted)')) === true,
+      )
       await remote.query('commit')
       await blocker.query('rollback')
       assert.equal(await outcome, '40001')

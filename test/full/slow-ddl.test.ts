@@ -15,11 +15,13 @@ const value = async (client: Client, text: string): Promise<unknown> =>
   (await client.query({ text, rowMode: 'array' })).rows[0]?.[0]
 /** Waits until the second node's replay has reached the function `gated`. */
 const untilGated = (): Promise<unknown> =>
-  until('the replay waits', () =>
-    value(
-      watcher!,
-      `select exists (select from pg_stat_get_activity(null) where wait_event = 'PgSleep' and query ~ 'apply_statement')`,
-    ),
+  until(
+    'the replay waits',
+    async () =>
+      (await value(
+        watcher!,
+        `select exists (select from pg_stat_get_activity(null) where wait_event = 'PgSleep' and query ~ 'apply_statement')`,
+      )) === true,
   )
 
 before(async () => {

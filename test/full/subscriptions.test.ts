@@ -11,7 +11,7 @@ import { fieldsOf, outcomeOf } from '#testing/errors.ts'
 import { startPlainServer, type PlainServer } from '#testing/plain-server.ts'
 import { freePorts } from '#testing/ports.ts'
 import { signal } from '#testing/processes.ts'
-import { runFor, until as untilPlain } from '#testing/wait.ts'
+import { runFor, until as untilPlain, type Condition } from '#testing/wait.ts'
 import { useCluster } from '../system/rules-cluster.ts'
 
 const skip = needsCluster
@@ -58,9 +58,9 @@ const value = async (client: pg.Client, query: string): Promise<string> => {
 }
 
 /** Like `until`, but adds the state of the subscriptions and slots to a timeout error. */
-const until = async <T>(...[what, look]: Parameters<typeof untilPlain<T>>): Promise<T> => {
+const until = async <Result>(what: string, look: Condition<Result>) => {
   try {
-    return await untilPlain<T>(what, look, { msMax: 60_000 })
+    return await untilPlain<Result>(what, look, { msMax: 60_000 })
   } catch (error) {
     const states = await (await here()).query('select * from allwrite.subscriptions')
     const slots = await there.query(

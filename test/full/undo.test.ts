@@ -532,11 +532,14 @@ test('transactions that share a position are undone separately', { skip }, async
   const id = await until('two transactions share a position', async () => {
     for (const writer of writers) await writer.query(`begin; insert into shared values (${next++})`)
     await Promise.all(writers.map((writer) => writer.query('commit')))
-    return (await column(`select id from allwrite.find_transactions(only_table => 'shared') where id like '%:%'`))[0]
+    const [found] = await column(
+      `select id from allwrite.find_transactions(only_table => 'shared') where id like '%:%'`,
+    )
+    return typeof found === 'string' && found
   })
   await Promise.all(writers.map((writer) => writer.end()))
-  await assert.rejects(undo(String(id).split(':')[0]!), /position \d+ has \d transactions/)
-  await undo(String(id))
+  await assert.rejects(undo(id.split(':')[0]!), /position \d+ has \d transactions/)
+  await undo(id)
   assert.equal((await rowsOf('shared')).length, next - 1)
 })
 

@@ -50,7 +50,10 @@ test(
   async () => {
     await job!.query(`begin; update member set email = 'changed' where id = 500`)
     const build = admin!.query('create unique index concurrently on member (email)')
-    await until('the build waits', () => value(near!, 'select exists (select from pg_locks where not granted)'))
+    await until(
+      'the build waits',
+      async () => (await value(near!, 'select exists (select from pg_locks where not granted)')) === true,
+    )
     for (const client of [near!, far!]) await client.query('update member set visits = visits + 1 where id = 1')
     await job!.query('commit')
     await build
@@ -84,16 +87,23 @@ test('a duplicate that commits after the first search fails the command, which l
   const build = admin!
     .query('create unique index concurrently member_email on member (email)')
     .catch((error: unknown) => error)
-  await until('the first node has finished', () =>
-    value(
-      near!,
-      `select exists (select from pg_index where indexrelid::regclass::text ~ '^allwrite_unique_' and indisvalid)`,
-    ),
+  await until(
+    'the first node has finished',
+    async () =>
+      (await value(
+        near!,
+        `select exists (select from pg_index where indexrelid::regclass::text ~ '^allwrite_unique_' and indisvalid)`,
+      )) === true,
   )
   await job!.query(`begin; update member set email = 'm7' where id = 8`)
   await far!.query('commit')
-  await until('the command asks for its lock', () =>
-    value(near!, `select exists (select from pg_locks where relation = 'member'::regclass and mode = 'ShareLock')`),
+  await until(
+    'the command asks for its lock',
+    async () =>
+      (await value(
+        near!,
+        `select exists (select from pg_locks where relation = 'member'::regclass and mode = 'ShareLock')`,
+      )) === true,
   )
   await near!.query('update member set visits = 1 where id = 1')
   await job!.query('commit')

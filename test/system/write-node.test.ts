@@ -34,7 +34,10 @@ const moveAway = async (client: Client, ...args: string[]): Promise<void> => {
   assert.equal(await nodeOf(client), next)
 }
 const waiters = (client: Client, count: number) =>
-  until('sessions wait', () => value(client, `select count(distinct pid) = ${count} from pg_locks where not granted`))
+  until(
+    'sessions wait',
+    async () => (await value(client, `select count(distinct pid) = ${count} from pg_locks where not granted`)) === true,
+  )
 
 /** Repeats each step for as long as `during` runs. */
 async function signalAgent(node: number, name: NodeJS.Signals): Promise<void> {

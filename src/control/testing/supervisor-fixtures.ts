@@ -77,14 +77,14 @@ async function isTaken(port: number): Promise<boolean> {
   return result
 }
 
-export async function until<T>(
+export async function until<T extends object | string | number | bigint | boolean>(
   what: string,
   look: () => T | undefined | false | Promise<T | undefined | false>,
 ): Promise<T> {
   const deadline = Date.now() + 60_000
   for (;;) {
     const found = await look()
-    if (found !== undefined && found !== false) return found
+    if (found !== undefined && found !== null && found !== false) return found
     ok(Date.now() < deadline, `timed out waiting for: ${what}`)
     await delay(20)
   }

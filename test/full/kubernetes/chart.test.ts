@@ -4,7 +4,7 @@ import { after, before, test } from 'node:test'
 import { needsEtcd } from '#testing/etcd.ts'
 import { createTestBed, enterTestBed, needsTestBed, switchAddress } from '#testing/test-bed/network-namespaces.ts'
 import { missing } from '#testing/tools.ts'
-import { until } from '#testing/wait.ts'
+import { until, untilSucceeds } from '#testing/wait.ts'
 import { installKubernetes, startControlPlane, type ApiObject, type ControlPlane } from './control-plane.ts'
 
 const skip = needsTestBed || needsEtcd || missing('micromamba')
@@ -91,10 +91,10 @@ test('the disruption budgets allow the eviction of one machine and one proxy at 
       kind: 'Eviction',
       metadata: { name },
     })
-  await until('the first eviction is allowed', () => evict('shop-0'), { everyMs: 500 })
+  await untilSucceeds('the first eviction is allowed', () => evict('shop-0'), { everyMs: 500 })
   await assert.rejects(evict('shop-1'), /disruption budget/)
   const [one, other] = (await get('pods?labelSelector=app.kubernetes.io/component=proxy')).items
-  await until('a proxy can be evicted', () => evict(one.metadata.name), { everyMs: 500 })
+  await untilSucceeds('a proxy can be evicted', () => evict(one.metadata.name), { everyMs: 500 })
   await assert.rejects(evict(other.metadata.name), /disruption budget/)
 })
 

@@ -10,7 +10,7 @@ import { text } from 'node:stream/consumers'
 import { startEtcd } from '#testing/etcd.ts'
 import { freePorts } from '#testing/ports.ts'
 import { provideFromCondaForge, run, type ToolResult } from '#testing/tools.ts'
-import { until } from '#testing/wait.ts'
+import { untilSucceeds } from '#testing/wait.ts'
 import { root } from '../../system/installed.ts'
 
 const packages = [
@@ -112,7 +112,7 @@ export const startControlPlane = async (advertised: string): Promise<ControlPlan
     'service-account-key-file': path('accounts.key'),
     'service-account-signing-key-file': path('accounts.key'),
   })
-  await until('the API server is ready', () => api('GET', '/readyz'), { msMax: 180_000, everyMs: 500 }).catch(
+  await untilSucceeds('the API server is ready', () => api('GET', '/readyz'), { msMax: 180_000, everyMs: 500 }).catch(
     (error: unknown) =>
       assert.fail(`${String(error)}\n${readFileSync(path('kube-apiserver.log'), 'utf8').slice(-3000)}`),
   )

@@ -96,7 +96,7 @@ step('the first pod loses its volume, and replaces its former self', async () =>
   // The status omits the votes after a poll of etcd that has timed out.
   const { vote } = await until(
     'the votes are known',
-    async () => {
+    async (): Promise<false | { vote: unknown }> => {
       const newest = (await status()).machines.at(-1)
       return newest.vote !== undefined && newest
     },

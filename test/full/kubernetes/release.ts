@@ -14,7 +14,7 @@ import { installS3, startS3, type TestS3 } from '#testing/s3.ts'
 import { loadTableWithoutKey } from '#testing/test-bed/machines.ts'
 import { createTestBed, enterTestBed, needsTestBed, switchAddress } from '#testing/test-bed/network-namespaces.ts'
 import { missing } from '#testing/tools.ts'
-import { until } from '#testing/wait.ts'
+import { until, untilSucceeds } from '#testing/wait.ts'
 import { buildImage } from '../image.ts'
 import { installKubernetes, startControlPlane, type ApiObject, type ControlPlane } from './control-plane.ts'
 import { startKubelet, type Kubelet, type RunningPod } from './kubelet.ts'
@@ -60,7 +60,7 @@ export const status = async (number = 0): Promise<ApiObject> =>
 
 /** Waits until all pods are ready, and the cluster has exactly these machines with a vote each. */
 export const untilSettled = (count: number): Promise<readonly string[]> =>
-  until(
+  untilSucceeds(
     `the cluster has ${count} machines`,
     async () => {
       const pods = podsOf('machine')

@@ -43,7 +43,12 @@ export async function writeNewFormats(machines: readonly Cluster[]): Promise<unk
     for (const [index, machine] of machines.entries()) {
       const sql = `select indrelid from pg_index where indexrelid = to_regclass('${name}_index') and indisvalid`
       const onNode = (text: string) => withClient(machine.urlOf(index + 1), (other) => other.query(text))
-      oids.push(await until(`n${index + 1} has the index`, async () => (await onNode(sql)).rows[0]?.indrelid))
+      oids.push(
+        await until(
+          `n${index + 1} has the index`,
+          async (): Promise<number | undefined> => (await onNode(sql)).rows[0]?.indrelid,
+        ),
+      )
       await until(`n${index + 1} has the row`, async () => (await onNode(`select from ${name}`)).rowCount === 1)
     }
     assert.equal((await client.query(`select from ${name} where ${name}(id) = 2`)).rowCount, 1)

@@ -240,7 +240,7 @@ test('a concurrent build of an index that reads the role ends before later write
     .then(() => client.query(`set role clerk; ${insertCard}`))
   const watcher = await open(t, 1)
   const isValid = "select indisvalid from pg_index where indexrelid = to_regclass('card_role')"
-  await until('n1 has built the index', () => valueOf(watcher, isValid))
+  await until('n1 has built the index', async () => (await valueOf(watcher, isValid)) === true)
   assert.equal(await valueOf(watcher, 'select count(*)::int from card'), 0)
   await blocker.query('rollback')
   await written

@@ -6,7 +6,7 @@ import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
-import { until } from '#testing/wait.ts'
+import { until, untilSucceeds } from '#testing/wait.ts'
 import { useSharedCluster } from '../../system/rules-cluster.ts'
 
 const skip = needsCluster
@@ -260,7 +260,7 @@ test('code that selects from a sequence on another node sees its last value', { 
   )
   // A node that responds too late keeps the range. The reader then fails, or moves past it.
   const shown = Number(
-    await until('n2 reads the sequence', async () => valueOf(await bench.on(2), `position_of('walked')`)),
+    await untilSucceeds('n2 reads the sequence', async () => valueOf(await bench.on(2), `position_of('walked')`)),
   )
   const next = Number(await valueOf(await bench.on(2), `nextval('walked')`))
   assert(shown === 77 ? next === 78 : next === shown && shown > 77, `${shown}, then ${next}`)

@@ -162,7 +162,7 @@ test('such an index stays right after a large transaction, a rewrite and VACUUM 
   await home.query('alter table card alter id type bigint')
   await home.query('vacuum full card')
   const vacuums = "select pg_stat_get_vacuum_count('card'::regclass) > 0"
-  await until('n2 has repeated the VACUUM', async () => valueOf(await bench.on(2), vacuums))
+  await until('n2 has repeated the VACUUM', async () => (await valueOf(await bench.on(2), vacuums)) === true)
   await assertFound('app.bulk', lookup, 50_000)
 })
 

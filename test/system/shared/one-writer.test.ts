@@ -63,8 +63,9 @@ test('commands on unrelated objects and roles do not fail an open migration', as
 /** Runs a statement on `b` that waits for the open transaction of `a`, and commits that. */
 const behindLock = async (statement: string): Promise<void> => {
   const waiting = b.query(statement)
-  await until('the statement waits', () =>
-    valueOf(`select bool_or(not granted) from pg_locks where locktype = 'relation'`),
+  await until(
+    'the statement waits',
+    async () => (await valueOf(`select bool_or(not granted) from pg_locks where locktype = 'relation'`)) === true,
   )
   await Promise.all([a.query('commit'), waiting])
 }

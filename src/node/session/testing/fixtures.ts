@@ -38,14 +38,14 @@ export interface Message {
 const deadlineMs = 60_000
 
 /** Polls until `look` returns a value other than undefined or false, and returns that value. */
-export async function eventually<T>(
+export async function eventually<T extends object | string | number | bigint | boolean>(
   what: string,
   look: () => T | undefined | false | Promise<T | undefined | false>,
 ): Promise<T> {
   const until = Date.now() + deadlineMs
   for (;;) {
     const found = await look()
-    if (found !== undefined && found !== false) return found
+    if (found !== undefined && found !== null && found !== false) return found
     if (Date.now() > until) throw new Error(`timed out waiting until ${what}`)
     await new Promise((resolve) => setTimeout(resolve, 2))
   }
