@@ -99,6 +99,21 @@ groups:
           summary: No verification has checked all nodes completely for three days
           description: '"allwrite verify" shows what cannot be checked.'
 
+      - alert: AllwriteSlotLagging
+        expr: max by (job, cluster, slot) (allwrite_slot_retained_bytes / allwrite_slot_retained_limit_bytes) > 0.5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Replication slot {{ $labels.slot }} retains more than half of the WAL that it may
+          description: 'Start its consumer, drop the slot, or raise --slot-wal.'
+
+      - alert: AllwriteSlotLost
+        expr: max by (job, cluster, slot) (allwrite_slot_lost) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: No node has the changes that replication slot {{ $labels.slot }} needs
+          description: 'Drop the slot, and start its consumer again from a snapshot.'
+
       - alert: AllwriteNoBackup
         expr: >-
           count by (job, cluster) (allwrite_journal_position)

@@ -4,6 +4,7 @@
  * @module
  */
 import type { ClusterVersionInfo } from '../console/api.ts'
+import type { SlotStatus } from '../core/slot-status.ts'
 import type { VerificationSummary } from '../core/verification.ts'
 import type { EndpointKind } from '../proxy/index.ts'
 import type { BackupStatus } from './backups/status.ts'
@@ -105,6 +106,8 @@ export interface ClusterStatus {
   readonly backtrack?: { readonly earliestPosition: number; readonly earliestTime: string }
   /** The result of the latest verification. Absent if there has been none, or no running node knows of it. */
   readonly verification?: VerificationSummary
+  /** The cluster slots. Absent if there are none. */
+  readonly slots?: readonly SlotStatus[]
   /** The state of postgresql.conf and pg_hba.conf on all machines. Absent unless the supervisor has started its journal. */
   readonly configuration?: ConfigurationStatus | undefined
   /** Absent if no machine has a backup schedule. */

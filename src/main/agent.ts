@@ -187,6 +187,7 @@ const run = async (): Promise<void> => {
       uptimeMs: Math.round(performance.now()),
       load: [...(now?.load ?? [])],
       postgresVersion: running?.server.version,
+      ...(now?.slots === undefined ? {} : { slots: [...now.slots] }),
       ...(now?.earliest === undefined ? {} : { earliest: now.earliest }),
       ...(now?.verification === undefined ? {} : { verification: now.verification }),
       ...(now?.note === undefined ? {} : { note: now.note }),
@@ -233,6 +234,7 @@ const run = async (): Promise<void> => {
       if (clusterVersion < newestClusterVersion) ({ clusterVersion } = readAgentConfig(path))
       return clusterVersion
     },
+    history: () => readAgentConfig(path).history,
     isCutOff: () => performance.now() - cutOffAtMs < cutOffMs,
     addresses: () =>
       readAgentConfig(path).peers.map(({ node, listenPort }) => ({

@@ -21,7 +21,7 @@ export type {
 export { serviceKey } from './feature.ts'
 
 export { copyIn } from './util/copy-in.ts'
-export { databasesMax, subscriptionsMax } from './util/limits.ts'
+export { databasesMax, subscriptionsMax, userSlotsMax } from './util/limits.ts'
 export type { LockReport, LockReporter } from './util/lock-reports.ts'
 export { pidsPerMachine } from './util/process-ids.ts'
 export type { Query } from './util/query.ts'
@@ -32,6 +32,12 @@ export type { NodeLog } from './status.ts'
 export type { ClientDescription, Condition, Conflict, NodeApi, SessionActivity } from './contract.ts'
 
 export { parse, replaceBytes, some, tokens, type ParsedStatement, type Token } from './parser/parser.ts'
+export {
+  isReservedSlot,
+  slotCopyPrefix,
+  type CommandOptions,
+  type ReplicationRequest,
+} from './parser/replication-commands.ts'
 export { booleanWord, constant, isTree, list, names, optionOn, text, tree, unwrap, type Tree } from './parser/tree.ts'
 
 export { agentRole } from './catalog/agent-role.ts'
@@ -58,16 +64,18 @@ export { catalogWritePlan, isJournaled, planOf, type Plan } from './statement/pl
 export { runsOnlyBuiltins } from './statement/read-only-proof.ts'
 export type { StatementRule } from './statement/rules.ts'
 export { invalidValue, lambdaTimeoutDefaults, parseTimeoutMs } from './statement/settings/allwrite-settings.ts'
+export { booleanOf } from './statement/settings/read-only-guard.ts'
 export { targetsOf } from './statement/targets.ts'
 export { protectedSettings, unsafeEncoding } from './statement/settings/set-and-show.ts'
 export { refuse } from './statement/unsupported.ts'
 
-export type { Capture } from './capture/capture.ts'
+export { firstCaptureSlot, type Capture } from './capture/capture.ts'
 export { savepointsPerRow, type StreamedTransaction } from './capture/decoder.ts'
 export { nameHash } from './capture/key-plan.ts'
 export { sameValue } from './capture/old-values.ts'
 export type { Writeset } from './capture/writeset.ts'
 
+export { hiddenMessagePrefix } from './apply/internal-rows.ts'
 export { createCheckBypass } from './apply/sql-applier/check-bypass.ts'
 export { isResourceError, raisedLimits } from './apply/sql-applier/remedies.ts'
 export { keyColumns, rowChangeSql, tableOf, type Scope } from './apply/sql-applier/row-sql.ts'
@@ -87,6 +95,7 @@ export {
   type TimeReader,
   type Transaction,
 } from './order/committed-changes.ts'
+export type { Labeller } from './order/executor.ts'
 export type { KeyChanges } from './order/key-changes.ts'
 export type { Order } from './order/order.ts'
 export {
@@ -99,12 +108,13 @@ export {
 export type { SpeculativeApplyRequest } from './order/submissions.ts'
 
 export { postgresError } from './server/postgres-error.ts'
-export { queryOf, type LocalServer } from './server/server.ts'
+export { captureSettings, queryOf, type LocalServer } from './server/server.ts'
 
 export type { SchemaCache } from './schema/schema-cache.ts'
 
 export type { RoundTripResult } from './session/backend/channel.ts'
 export { asciiJson, escapeJson, rejectIfConverted } from './session/backend/client-encoding.ts'
+export { connectBackend } from './session/backend/connect.ts'
 export type { SessionHandle } from './session/handle.ts'
 export type { BulkLoad, SessionHooks } from './session/hooks.ts'
 export {
@@ -149,3 +159,7 @@ export {
   type UpcallRequest,
   type UpcallResponder,
 } from './coordination/upcall.ts'
+
+export type { ReplicationHandler, ReplicationSession } from './replication/contract.ts'
+export { errorOfResponse } from './replication/hidden-query.ts'
+export { createChangeFilter, type ChangeFilter } from './replication/stream.ts'

@@ -36,6 +36,8 @@ import type { PeerRequests } from './coordination/peer-requests.ts'
 import type { InternalTransactions } from './coordination/internal-transaction.ts'
 import type { Quarantine } from './join/quarantine.ts'
 import type { SchemaCache } from './schema/schema-cache.ts'
+import type { ReplicationHandler, ReplicationSession } from './replication/contract.ts'
+import type { Peer } from './join/donor.ts'
 import type { KeyChanges } from './order/key-changes.ts'
 import type { Order } from './order/order.ts'
 import type { Submissions, SubmissionsOptions } from './order/submissions.ts'
@@ -81,6 +83,8 @@ export const serviceKey = <Service extends object>(name: string): ServiceKey<Ser
 /** A session or a replication connection whose client is connected. */
 export interface SessionClient {
   readonly status: Pick<SharedStatus, 'isTerminated' | 'isEvicted'>
+  /** True if the client has connected through an endpoint with a pool. */
+  readonly isPooled: boolean
   readonly describe: () => Promise<ClientDescription>
 }
 
@@ -113,6 +117,12 @@ export interface NodeServices {
   readonly clusterVersion: () => number
   readonly remoteWritesSettled: RemoteWritesSettled
   readonly peers: PeerRequests
+  /** Returns the locations of the other nodes' servers. */
+  readonly peerServers: () => readonly Peer[]
+  /** Returns the number of the journal's history. A regional failover, a recovery and a restore increase it. */
+  readonly history: () => number
+  /** The maximum WAL that a user's replication slot may retain, in bytes. */
+  readonly slotWalBytesMax: number
   /** Returns the rows of the global database functions (features/activity/global-database.sql). */
   readonly readGlobalDatabase: () => Promise<object>
   /** Returns the current contents of aws.json, or undefined if the cluster has none. */
@@ -169,6 +179,8 @@ export interface DatabaseHost extends NodeServices {
   readonly connect: (purpose: string) => Promise<pg.Client>
   /** Called when a connection that the node depends on is lost. */
   readonly onLost: (error: Error) => void
+  /** Sets whether the statements of several clients may share a transaction. */
+  readonly allowBatching: (isAllowed: boolean) => void
   /** Returns the submissions of the database's clients, or undefined if it has had no client yet. */
   readonly submissions: () => Submissions | undefined
   /** Starts the database's session services if necessary, and returns their node API. */
@@ -286,6 +298,8 @@ export interface ThreadHost
 
 export interface ThreadHooks {
   readonly session?: (session: SessionHandle) => SessionHooks
+  /** Handles the commands of a replication connection that has come through an endpoint. */
+  readonly replication?: (session: ReplicationSession) => ReplicationHandler
   readonly writeWatch?: WriteWatch
 }
 

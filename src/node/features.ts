@@ -28,6 +28,7 @@ import { rowTypes } from './features/row-types/index.ts'
 import { sequences } from './features/sequences/index.ts'
 import { settingsView } from './features/settings-view/index.ts'
 import { sharedObjects } from './features/shared-objects/index.ts'
+import { slots } from './features/slots/index.ts'
 import { subscriptions } from './features/subscriptions/index.ts'
 import { tableLocks } from './features/table-locks/index.ts'
 import { uniqueViolations } from './features/unique-violations/index.ts'
@@ -44,6 +45,7 @@ export const features: readonly Feature[] = [
   exportedSnapshots,
   tableLocks,
   largeObjects,
+  slots,
   logicalMessages,
   sequences,
   rowTypes,

@@ -118,6 +118,7 @@ export interface NodeOptions {
   /** Returns true if this machine has been unable to reach the journal for several seconds. */
   readonly isCutOff: () => boolean
   readonly clusterVersion: NodeServices['clusterVersion']
+  readonly history: NodeServices['history']
   readonly readGlobalDatabase: NodeServices['readGlobalDatabase']
   /** Returns the client-facing addresses of the other nodes. */
   readonly addresses: () => readonly NodeAddress[]
@@ -465,6 +466,9 @@ function createServices(base: BaseParts, clients: NodeServices['clients']): Node
     readGlobalDatabase: options.readGlobalDatabase,
     awsConfig: options.awsConfig,
     peers,
+    peerServers: options.peers,
+    history: options.history,
+    slotWalBytesMax: options.slotWalBytesMax,
     pidOffset,
     clients,
     lockReporters: new Set(),

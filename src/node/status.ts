@@ -5,6 +5,7 @@
  */
 import type { LoadRow } from '../core/activity/load.ts'
 import type { Position } from '../core/ids.ts'
+import type { SlotStatus } from '../core/slot-status.ts'
 import type { VerificationSummary } from '../core/verification.ts'
 
 export interface NodeLog {
@@ -37,6 +38,8 @@ export interface NodeStatus {
   readonly earliest: { readonly position: Position; readonly ms: number } | undefined
   /** The result of the latest verification that this node knows of. */
   readonly verification?: VerificationSummary | undefined
+  /** Absent if the cluster has no slot. */
+  readonly slots?: readonly SlotStatus[]
   /** The latest sample of the active sessions. */
   readonly load?: readonly LoadRow[]
 }

@@ -39,11 +39,16 @@ interface Wire {
   sendCopyFromChunk(chunk: Buffer): void
 }
 
+export interface ReplicationOptions {
+  readonly user?: string
+  readonly password?: string
+  readonly options?: string
+  readonly onData?: (lsn: bigint, data: Buffer) => void
+  readonly onKeepalive?: (lsn: bigint) => void
+}
+
 /** Connects to a database for replication. */
-export const connectReplication = async (
-  url: string,
-  login: { readonly user?: string; readonly password?: string; readonly options?: string } = {},
-): Promise<ReplicationClient> => {
+export const connectReplication = async (url: string, login: ReplicationOptions = {}): Promise<ReplicationClient> => {
   const to = new URL(url)
   if (login.user !== undefined) to.username = login.user
   if (login.password !== undefined) to.password = login.password
@@ -70,7 +75,9 @@ export const connectReplication = async (
     if (chunk[0] === 0x77) {
       payloads.push(Buffer.from(chunk.subarray(25)))
       lsn = chunk.readBigUInt64BE(1)
-    } else if (chunk[0] === 0x6b && chunk[17] === 1) confirm(0n)
+      login.onData?.(lsn, chunk.subarray(25))
+    } else if (login.onKeepalive) login.onKeepalive(chunk.readBigUInt64BE(1))
+    else if (chunk[17] === 1) confirm(0n)
   })
   // pg frames the chunk itself.
   const confirm = (at: bigint): void => wire.sendCopyFromChunk(standbyStatusUpdate(at, 0).subarray(5))

@@ -184,16 +184,20 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
     sequences: `declare_copied_bounds drawn_by enforce_range every_sequence finish_sequences forget_node moved_sequences open_sequences
       place_sequences row_draws set_node settle_sequences truncate_restarted`,
     'shared-objects': 'flag_shared_write shared_write_count',
+    slots: 'output_settings slot_changes use_slot',
     'table-locks': 'lock_elsewhere lock_for_other',
   },
   activity: { 'advisory-locks': 'advisory_lock', 'pid-registry': 'cluster_pid living_session' },
   aws: { 'bulk-loads': 'exclude_load export_load load_threshold' },
   iam: { backtrack: 'backtrack backtrack_position' },
+  'logical-messages': { slots: 'cluster_lsn stream_message' },
   'missed-notifications': { activity: 'ask_cluster' },
   'pid-registry': { 'advisory-locks': 'lock_beat' },
   sequences: { activity: 'ask_nodes has_agent', 'replica-role': 'as_replica' },
   'shared-objects': { 'large-objects': 'claimed_large_object' },
+  slots: { activity: 'ask_cluster has_agent' },
   subscriptions: { sequences: 'truncate_restarted' },
+  'transaction-ids': { slots: 'slot_file' },
 }
 
 test('the SQL of a feature is used elsewhere only as listed', () => {

@@ -1,9 +1,10 @@
-/** Runs a leader election and a job queue with listeners through two proxies, while the write node is killed and moved (G70). */
+/** Runs a leader election, a job queue with listeners and a change consumer through two proxies, while the write node is killed and moved (G70). */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
 import type { Client } from 'pg'
 import { createRandom, testSeed } from '#core/testing/random.ts'
+import { consumeChanges, insertedIds } from '#testing/change-consumer.ts'
 import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
 import { waitForAllServing } from '#testing/convergence.ts'
@@ -42,6 +43,8 @@ test(
 
     const producer = await open()
     await producer.query('create table job (id int primary key, worker int)')
+    await producer.query(`select pg_create_logical_replication_slot('jobs', 'test_decoding')`)
+    const consumer = clients.use(consumeChanges([cluster.url, second.url], 'jobs'))
     const heard: string[][] = []
     for (const listener of [await open(), await open()]) {
       const events: string[] = []
@@ -102,6 +105,12 @@ test(
       await until('the last event arrives', () => events.includes(`jobs ${jobs - 1}`) && events.at(-1) === 'wake ')
       assert.deepEqual(events, sent)
     }
+    const consumed = (): number[] => insertedIds(consumer.transactions, 'job')
+    await until('the last change arrives', () => consumed().at(-1) === jobs - 1)
+    assert.deepEqual(
+      consumed(),
+      Array.from({ length: jobs }, (_, id) => id),
+    )
     await waitForAllServing(cluster)
     await assertAllEqual(cluster)
   },

@@ -44,7 +44,7 @@ test(
       folder: dirname(fresh.dir),
       env: {
         PATH: [condaForgeBinDir(), process.env['PATH']].filter(Boolean).join(delimiter),
-        OLD: conninfoOf(old.urlOf(1)),
+        OLD: conninfoOf(old.url),
         NEW: conninfoOf(fresh.url),
       },
       own: new Map(),

@@ -171,10 +171,10 @@ test('migrate: a database is imported, its changes are streamed, and it is dumpe
 
   await type(`allwrite psql <<'END'\n${sqlWith('migrate.md', 'CREATE ROLE cdc')}\nEND`)
   const cdc = { PGPASSWORD: '…' }
-  await type('pg_recvlogical -h 127.0.0.1 -p 15443 -U cdc -d postgres --slot feed --create-slot --plugin pgoutput', cdc)
+  await type('pg_recvlogical -h 127.0.0.1 -p 15432 -U cdc -d postgres --slot feed --create-slot --plugin pgoutput', cdc)
   await type("allwrite psql n3 -c 'insert into accounts values (43, 100)'")
   const feed = await begin(
-    'pg_recvlogical -h 127.0.0.1 -p 15443 -U cdc -d postgres --slot feed --start -o proto_version=1 -o publication_names=feed -f -',
+    'pg_recvlogical -h 127.0.0.1 -p 15432 -U cdc -d postgres --slot feed --start -o proto_version=1 -o publication_names=feed -f -',
     /accounts/,
     cdc,
   )

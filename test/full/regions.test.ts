@@ -8,9 +8,11 @@ import { after, afterEach, before, test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
 import { suite } from '#testing/chaos/suite.ts'
 import type { Target } from '#testing/chaos/run.ts'
+import { insertedIds } from '#testing/change-consumer.ts'
 import { withClient } from '#testing/client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
+import { outcomeOf } from '#testing/errors.ts'
 import { describeErrors, longestGap, startLoad, type Load } from '#testing/load.ts'
 import { signal } from '#testing/processes.ts'
 import { assertWrittenExactlyOnce, comparableCluster, type Machine } from '#testing/test-bed/machines.ts'
@@ -99,6 +101,24 @@ test('a region command with bad input gets a clear error and changes nothing', o
   for (const machine of machines) assert.deepEqual(registryOf(machine), before)
 })
 
+const readSlot = ({ cluster }: Machine) =>
+  withClient(cluster.url, (client) => client.query(`select data from pg_logical_slot_get_changes('feed', null, null)`))
+
+test('a slot continues in the other region after a switchover', options, async () => {
+  const [us, eu] = roles()
+  const exec = ({ cluster }: Machine, sql: string) => withClient(cluster.url, (client) => client.query(sql))
+  await exec(us, 'create table fed (id int primary key)')
+  await exec(us, `select pg_create_logical_replication_slot('feed', 'test_decoding')`)
+  const changes: string[] = []
+  for (const [id, [from, to]] of [[us, eu] as const, [eu, us] as const].entries()) {
+    await exec(from, `insert into fed values (${id})`)
+    await switchOver(from, to)
+    await waitUntilSettled(machines)
+    changes.push(...(await readSlot(to)).rows.map(({ data }) => data))
+  }
+  assert.deepEqual(insertedIds([{ changes }], 'fed'), [0, 1])
+})
+
 test('the drill and the recovery in the manual work as printed', options, async () => {
   const [us, eu] = roles()
   const type = ({ cluster }: Machine, line: string) => cluster.command(line.split(' ').slice(1))
@@ -118,6 +138,8 @@ test('the drill and the recovery in the manual work as printed', options, async 
   await waitUntilSettled(machines)
   await type(us, 'allwrite region lost')
   JSON.parse(await type(us, 'allwrite region lost --json'))
+  assert.equal(await outcomeOf(readSlot(eu)), '55000', 'a consumer may have seen commits that the failover has lost')
+  await withClient(eu.cluster.url, (client) => client.query(`select pg_drop_replication_slot('feed')`))
   await assertAllEqual(comparableCluster(machines), 120_000)
 })
 

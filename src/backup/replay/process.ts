@@ -140,6 +140,7 @@ function nodeOptionsOf(
     copyRate: 0,
     awsConfig: () => undefined,
     slotWalBytesMax: Infinity,
+    history: () => 1,
     keepsPast: request.back !== undefined,
     diagnosticApply: request.diagnosticApply,
     log: pino({ base: { node: nodeName(node) } }, pino.destination({ dest: join(nodeDir, 'agent.log'), sync: true })),

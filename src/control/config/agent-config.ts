@@ -40,6 +40,8 @@ export const agentConfigSchema = v.object({
   region,
   /** The region that holds the journal. The supervisor rewrites the file when it changes. */
   primaryRegion: region,
+  /** The number of branches in the journal's history (backup/history). */
+  history: v.optional(wholeNumber, 1),
   /** True after a failover: the agent disables all subscriptions before it serves. */
   mustDisableSubscriptions: lenient.flag,
   /** The agent's directory, `DIR/n<i>`, which holds its logs, certification results and incarnation. */

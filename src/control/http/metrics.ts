@@ -6,6 +6,7 @@
  */
 import type { EventQueueCounts } from '../../core/event-queue.ts'
 import { latencyBoundsMs } from '../../core/latency.ts'
+import type { SlotStatus } from '../../core/slot-status.ts'
 import type { VerificationSummary } from '../../core/verification.ts'
 import type { WriteNodes } from '../../core/write-nodes.ts'
 import { voterCountFor } from '../../etcd/membership-plan.ts'
@@ -304,6 +305,35 @@ export const versionMetrics = (
       machines.flatMap(({ id, release }): Sample[] => (release === undefined ? [] : [[{ machine: id, release }, 1]])),
     ),
   ].join('')
+
+export function slotMetrics(slots: readonly SlotStatus[]): string {
+  const each = (name: string, help: string, value: (slot: SlotStatus) => number): string =>
+    family(
+      name,
+      'gauge',
+      help,
+      slots.map((slot) => [{ slot: slot.name, database: slot.database }, value(slot)]),
+    )
+  return [
+    each('allwrite_slot_active', '1 if a client is reading the replication slot.', ({ state }) =>
+      Number(state === 'active'),
+    ),
+    each('allwrite_slot_lost', '1 if no node has the changes that the slot needs.', ({ state }) =>
+      Number(state === 'lost'),
+    ),
+    each('allwrite_slot_lag_entries', "Journal entries since the slot's confirmed LSN.", (slot) => slot.lagEntries),
+    each(
+      'allwrite_slot_retained_bytes',
+      'WAL kept for the slot, on the node closest to its limit.',
+      (slot) => slot.retainedBytes,
+    ),
+    each(
+      'allwrite_slot_retained_limit_bytes',
+      'The value of --slot-wal on that node.',
+      (slot) => slot.retainedBytesMax,
+    ),
+  ].join('')
+}
 
 /** Formats the result of the latest verification. The series are absent until there has been one. */
 export function verificationMetrics(summary: VerificationSummary | undefined): string {

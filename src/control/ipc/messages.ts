@@ -7,6 +7,7 @@ import * as v from 'valibot'
 import type { DatabaseCounters } from '../../console/server/cluster.ts'
 import type { EventQueueCounts } from '../../core/event-queue.ts'
 import { lenient, tryParseAs, wholeNumber } from '../../core/json-schema.ts'
+import { slotStatusSchema } from '../../core/slot-status.ts'
 import { summarySchema } from '../../core/verification.ts'
 import { writeNodesSchema } from '../../core/write-nodes.ts'
 import type { RegionJournalStatus } from '../../journal/regions/service.ts'
@@ -66,6 +67,7 @@ const agentStatusSchema = v.object({
   earliest: optional(v.object({ position: wholeNumber, ms: wholeNumber })),
   /** The result of the latest verification that the node knows of. */
   verification: optional(summarySchema),
+  slots: optional(v.array(slotStatusSchema)),
   /** The writer of the single-writer endpoints as of `position`. Epoch 0 means that there is none. */
   pinned: pinSchema,
   /** The write nodes as of `position`. Absent if the agent is starting. */

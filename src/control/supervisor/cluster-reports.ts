@@ -21,11 +21,19 @@ import {
   proxyMetrics,
   quorumMetrics,
   regionMetrics,
+  slotMetrics,
   verificationMetrics,
   versionMetrics,
 } from '../http/metrics.ts'
 import { machineName } from '../machines/credentials.ts'
-import { backtrackOf, lastPosition, verificationOf, type MachineDetails, type NodeReport } from './node-report.ts'
+import {
+  backtrackOf,
+  lastPosition,
+  slotsOf,
+  verificationOf,
+  type MachineDetails,
+  type NodeReport,
+} from './node-report.ts'
 import { instanceOfNode, runtimeConfigOf } from '../rds/state.ts'
 import type { RemoteProxies } from '../remote-proxy/machine/service.ts'
 import type { createClusterSettings } from '../settings/index.ts'
@@ -151,6 +159,7 @@ export class ClusterReports {
       journalPosition,
       ...backtrackOf(ownNodes(this.#parts)),
       ...verificationOf(nodes),
+      ...slotsOf(nodes),
       configuration: settings().status,
       ...backups.status(),
       ...this.#sources.proxies.status,
@@ -196,7 +205,7 @@ export class ClusterReports {
   metrics(): string {
     const { cluster, options, machines } = this.#parts
     const { isPaused, backups } = this.#sources
-    const { journalPosition, nodes, regions: regionStatus = [], verification } = this.status()
+    const { journalPosition, nodes, regions: regionStatus = [], verification, slots = [] } = this.status()
     const samples = allNodes(this.#parts).map((slot, index) => ({
       name: slot.name,
       state: slot.state,
@@ -220,6 +229,7 @@ export class ClusterReports {
       ),
       regionMetrics(regionStatus),
       verificationMetrics(verification),
+      slotMetrics(slots),
       nodeMetrics(samples),
       proxyStatus === undefined ? '' : proxyMetrics(proxyStatus),
     ].join('')

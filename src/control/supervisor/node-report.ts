@@ -5,6 +5,7 @@
  */
 import type { CpuInfo } from '../../console/api.ts'
 import type { MachineFiles } from '../../console/server/cluster.ts'
+import { mergeSlotReports } from '../../core/slot-status.ts'
 import { newestSummary } from '../../core/verification.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
 import type { BackupReport } from '../backups/election.ts'
@@ -73,6 +74,13 @@ export const backtrackOf = (nodes: readonly NodeReport[]): Pick<ClusterStatus, '
   const [latest] = reaches.toSorted((one, other) => other.position - one.position)
   if (latest === undefined) return {}
   return { backtrack: { earliestPosition: latest.position, earliestTime: new Date(latest.ms).toISOString() } }
+}
+
+export function slotsOf(nodes: readonly NodeReport[]): Pick<ClusterStatus, 'slots'> {
+  const slots = mergeSlotReports(
+    nodes.flatMap(({ state, agentStatus }) => (state === 'serving' && agentStatus?.slots) || []),
+  )
+  return slots.length === 0 ? {} : { slots }
 }
 
 /** Returns the result of the latest verification that any of the nodes knows of. */

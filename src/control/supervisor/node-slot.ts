@@ -14,6 +14,7 @@ import type { Reporter } from '../events.ts'
 import { handoverStateOf, statusEveryMs, type AgentStatus, type ChildMessage } from '../ipc/messages.ts'
 import { hungMsMax, silentMsMax } from '../../liveness/silence.ts'
 import { readJsonAs } from '../json.ts'
+import { readLineage } from '../lineage/stored.ts'
 import { appUser, database, listenHost, nodePort, type UpOptions } from '../config/options.ts'
 import { threadsFor } from '../config/threads.ts'
 import { wouldServe, type NodeReport } from './node-report.ts'
@@ -356,6 +357,7 @@ function agentConfig(
     clusterVersion: clusterVersion(),
     region: regions.own,
     primaryRegion: regions.primary,
+    history: readLineage(cluster.dir)?.branches.length ?? 1,
     mustDisableSubscriptions: regions.mustDisableSubscriptions && regions.own === regions.primary,
     nodeDir,
     pgDataDir: paths.pgData(id),

@@ -10,14 +10,19 @@ import { withoutValues } from '../../wire/pgoutput/columns.ts'
 import { MessageType, parseTruncate } from '../../wire/pgoutput/messages.ts'
 import { type FrameWriter, writeRowChange, writeTruncate } from '../../wire/pgoutput/publish.ts'
 import { createMessageJoiner, forEachMessage } from '../catalog/frames.ts'
+import { writeHiddenMessage } from './internal-rows.ts'
 import type { ApplyBatch } from './publisher.ts'
 import type { AnnouncedRelation, RelationNames } from './relation-names.ts'
 
 /** Reads the chunks of a large writeset back from the journal, in order. */
 export type ReadChunks = (record: WritesetRecord) => AsyncIterable<Uint8Array>
 
+/** Returns the text of a hidden logical message that must precede the record's changes in this server's WAL, if any. */
+export type LabelOf = (record: WritesetRecord) => string | undefined
+
 /** Writes one record's messages, mapping the record's relation numbers to the connection's. */
-const recordWriter = (out: FrameWriter, names: RelationNames): ((message: Buffer) => void) => {
+const recordWriter = (out: FrameWriter, names: RelationNames, label?: string): ((message: Buffer) => void) => {
+  if (label !== undefined) writeHiddenMessage(out, names, label)
   const bodies: Buffer[] = []
   const known: (AnnouncedRelation | undefined)[] = []
   const announced = (local: number): AnnouncedRelation => {
@@ -65,20 +70,22 @@ export const createBatch = (
   position: Position,
   records: readonly WritesetRecord[],
   readChunks: ReadChunks,
+  labelOf?: LabelOf,
 ): ApplyBatch => ({
   position,
   records,
   write(out, names, flush) {
     const large = records.some((record) => record.changes.kind === 'chunked')
     if (!large) {
-      for (const { changes } of records) {
-        if (changes.kind === 'inline') forEachMessage(changes.bytes, recordWriter(out, names))
+      for (const record of records) {
+        const { changes } = record
+        if (changes.kind === 'inline') forEachMessage(changes.bytes, recordWriter(out, names, labelOf?.(record)))
       }
       return undefined
     }
     return (async () => {
       for (const record of records) {
-        const write = recordWriter(out, names)
+        const write = recordWriter(out, names, labelOf?.(record))
         if (record.changes.kind === 'inline') {
           forEachMessage(record.changes.bytes, write)
           continue

@@ -51,6 +51,9 @@ export interface CapturedTransaction {
   readonly reads: readonly ReadRelation[] | undefined
 }
 
+/** The slot of the first database, which is created before the node has clients. */
+export const firstCaptureSlot = 'allwrite'
+
 export interface CaptureOptions {
   /** An authenticated `replication=database` connection, ready for a query. */
   readonly socket: Socket

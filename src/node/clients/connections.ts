@@ -101,6 +101,7 @@ export class Connections {
       : createSessionService({ ...entered, request, control, status, restriction, afterCommit })
     const client: SessionClient = {
       status,
+      isPooled: pooled !== undefined,
       describe: () => control.call('describe', session && nodeApi.commitWaitOf(session.participant)),
     }
     clients.set(pid, client)

@@ -13,7 +13,7 @@ import type pg from 'pg'
 import { AllwriteError, assert } from '../../core/errors.ts'
 import { firstDatabase, type DatabaseId, type Position } from '../../core/ids.ts'
 import { packedHash } from '../apply/table-set.ts'
-import { startCapture, type Capture, type CaptureOptions } from '../capture/capture.ts'
+import { firstCaptureSlot, startCapture, type Capture, type CaptureOptions } from '../capture/capture.ts'
 import { buildLockOnlyWriteset, buildWriteset } from '../capture/writeset.ts'
 import { FootprintBuilder } from '../capture/footprint.ts'
 import { nameHash } from '../capture/key-plan.ts'
@@ -209,14 +209,11 @@ const openSubmissions = (
   })
 }
 
-/** The slot of the first database, which is created before the node has clients. */
-const firstSlot = 'allwrite'
-
 const slotOf = async ({ id, oid, query }: Owner): Promise<Pick<CaptureOptions, 'slot' | 'from'>> => {
-  if (id === firstDatabase) return { slot: firstSlot }
+  if (id === firstDatabase) return { slot: firstCaptureSlot }
   const lsn = (await query('SELECT pg_current_wal_insert_lsn()::text AS lsn'))[0]?.['lsn']
   assert(lsn != null, 'a primary server has an insert position')
-  return { slot: `${firstSlot}_${oid}`, from: { slot: firstSlot, lsn } }
+  return { slot: `${firstCaptureSlot}_${oid}`, from: { slot: firstCaptureSlot, lsn } }
 }
 
 export const openDatabaseSessions = async (context: SessionsContext, owner: Owner): Promise<DatabaseSessions> => {

@@ -199,6 +199,7 @@ async function openApplier({ context, schema, state }: Core, client: pg.Client, 
     origin,
     backendPid,
     readChunks: order.readChunks,
+    labelOf: order.labelOf,
     onSchemaChanging: () => schema.changing(),
     onSchemaChanged(records, relations) {
       state.changes = mergeSchemaChanges(state.changes ?? nothingChanged, schemaChangesFromLocks(records, relations))
@@ -281,6 +282,7 @@ function openFeatures(core: Core, { applier, helpers, connect }: Appliers, sessi
     },
     connect,
     onLost,
+    allowBatching: (isAllowed) => numbers.set('isUnbatched', Number(!isAllowed)),
     submissions: () => sessions.current?.submissions,
     openNodeApi: async () => (await (await sessions.open()).serve()).nodeApi,
     onClose: (close) => void closers.push(close),

@@ -22,7 +22,7 @@ import { databaseOf } from '../../core/entry.ts'
 import { firstDatabase, type DatabaseId, type Position } from '../../core/ids.ts'
 import { assert } from '../../core/errors.ts'
 import type { WritesetRecord } from '../../core/writeset.ts'
-import { createBatch, type ReadChunks } from '../apply/batch.ts'
+import { createBatch, type LabelOf, type ReadChunks } from '../apply/batch.ts'
 import type { ApplyBatch, Publisher } from '../apply/publisher.ts'
 import type { CertifiedEntry } from './certification-loop.ts'
 import type { OrderTracker } from './order-tracker.ts'
@@ -69,6 +69,15 @@ export interface ApplyTarget {
  */
 export type DiagnosticApply = 'sql' | 'sql_unmerged'
 
+/** Labels the records in this server's WAL, so that a change stream can identify them (features/slots). */
+export interface Labeller {
+  /** Receives each entry with a committed record, before anything of it is sent to the server. */
+  see(certified: CertifiedEntry): void
+  readonly labelOf: LabelOf
+  /** Writes the labels of a local group. Its backends commit afterwards. */
+  announce(certified: CertifiedEntry): Promise<unknown> | undefined
+}
+
 export interface ExecutorOptions {
   readonly diagnosticApply?: DiagnosticApply | undefined
   readonly tracker: OrderTracker
@@ -105,6 +114,9 @@ export interface Executor {
    * most once for an entry, before the entry is pushed. `work` must not reject, and must not wait long for a lock.
    */
   pauseBefore(position: Position, work: () => Promise<void>): void
+  /** Like {@link pauseBefore}, for the next entry whatever its position. `work` may reject. */
+  pause<Result>(work: () => Promise<Result>): Promise<Result>
+  labeller: Labeller | undefined
   close(): void
   readonly queued: number
   /** The total size of the entries that have been read but not yet applied. */
@@ -121,6 +133,8 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
   let current: ApplyTarget
   const queue: CertifiedEntry[] = []
   const pauses = new Map<Position, () => Promise<void>>()
+  const nextPauses: (() => Promise<void>)[] = []
+  const labelOf: LabelOf = (record) => executor.labeller?.labelOf(record)
   let queuedBytes = 0
   let wake: PromiseWithResolvers<void> | undefined
   let queueSpace: PromiseWithResolvers<void> | undefined
@@ -143,6 +157,7 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
     const certified = queue.shift()
     assert(certified !== undefined, 'the queue is not empty when an entry is removed')
     queuedBytes -= certified.byteLength
+    if (certified.committed.length > 0) executor.labeller?.see(certified)
     if (queueSpace !== undefined && queuedBytes < queueBytesMax / 2 && queue.length < queueEntriesMax / 2) {
       queueSpace.resolve()
       queueSpace = undefined
@@ -209,7 +224,7 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
       }
       if (changesSchema) await schemaChanged()
     } else {
-      send(createBatch(position, records, options.readChunks))
+      send(createBatch(position, records, options.readChunks, labelOf))
       await drain()
     }
   }
@@ -228,6 +243,8 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
    */
   const executeOwn = async (certified: CertifiedEntry, own: readonly Pending[]): Promise<void> => {
     await drain()
+    const announcing = executor.labeller?.announce(certified)
+    if (announcing !== undefined) await announcing
     const pendings = certified.committed.map((i) => own[i] as Pending)
     committing = certified.position
     options.onSending?.(committing, true)
@@ -326,7 +343,7 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
     while (current.publisher.outstanding >= batchesMax && !closed) await sleep()
     if (closed) return
     const { last, records } = takeMerged(isForWorker)
-    if (last !== undefined && records.length > 0) send(createBatch(last.position, records, options.readChunks))
+    if (last !== undefined && records.length > 0) send(createBatch(last.position, records, options.readChunks, labelOf))
   }
 
   /**
@@ -380,7 +397,8 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
     tracker.complete(next.position)
   }
 
-  return {
+  const executor: Executor = {
+    labeller: undefined,
     push(certified) {
       queue.push(certified)
       queuedBytes += certified.byteLength
@@ -394,7 +412,8 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
       current = options.targetOf(firstDatabase)
       while (!closed) {
         if (heartbeatDue) sendHeartbeat()
-        if (queue.length === 0) await sleep()
+        if (nextPauses.length > 0) await drain().then(nextPauses.shift())
+        else if (queue.length === 0) await sleep()
         else await step()
       }
     },
@@ -406,6 +425,11 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
       assert(!pauses.has(position), 'an entry has at most one pause')
       pauses.set(position, work)
     },
+    pause: (work) =>
+      new Promise((resolve, reject) => {
+        nextPauses.push(() => work().then(resolve, reject))
+        signal()
+      }),
     close() {
       closed = true
       queueSpace?.resolve()
@@ -425,4 +449,5 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
       return applying
     },
   }
+  return executor
 }

@@ -449,7 +449,12 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       describeKey,
       // Members of a group are assumed not to conflict because they held their locks at the same time, but SIREAD locks
       // block no other transaction. A speculatively applied transaction must also commit on its own.
-      alone: record.schemaChange || captured.reads !== undefined || state.speculative !== undefined,
+      // A change stream may have to buffer the records that share a group (features/slots).
+      alone:
+        record.schemaChange ||
+        record.changes.kind === 'chunked' ||
+        captured.reads !== undefined ||
+        state.speculative !== undefined,
       appended: false,
       ...(options.database === undefined ? {} : { database: options.database }),
     }

@@ -13,6 +13,22 @@
 import { AllwriteError } from '../../core/errors.ts'
 import { quoteIdentifier, quoteString } from '../../core/quote.ts'
 
+/** An option without a value has the empty string. */
+export type CommandOptions = ReadonlyMap<string, string>
+
+export type ReplicationRequest =
+  | { readonly verb: 'identify' }
+  | {
+      readonly verb: 'create'
+      readonly slot: string
+      readonly plugin: string
+      readonly isTemporary: boolean
+      readonly options: CommandOptions
+    }
+  | { readonly verb: 'start'; readonly slot: string; readonly lsn: string; readonly options: CommandOptions }
+  | { readonly verb: 'drop'; readonly slot: string; readonly waits: boolean }
+  | { readonly verb: 'alter' | 'read'; readonly slot: string }
+
 export type ReplicationCommand =
   | { readonly kind: 'sql' }
   | { readonly kind: 'refused'; readonly error: AllwriteError }
@@ -20,10 +36,7 @@ export type ReplicationCommand =
       readonly kind: 'command'
       /** The command to send to the server. */
       readonly text: string
-      /** The slot that the command creates. */
-      readonly creates?: string
-      /** The slot from which the command streams. */
-      readonly streams?: string
+      readonly request?: ReplicationRequest
     }
 
 interface Token {
@@ -33,8 +46,12 @@ interface Token {
   readonly text: string
 }
 
-/** Whether a slot name is reserved for the agent, which has one slot per database (database/database-sessions.ts). */
-export const isReservedSlot = (name: string): boolean => /^allwrite(_\d+)?$/.test(name)
+/** The start of the names of the server's slots that serve the cluster slots (features/slots). */
+export const slotCopyPrefix = 'allwrite_copy_'
+
+/** Whether a slot name is reserved for the agent, which also has one slot per database (database/database-sessions.ts). */
+export const isReservedSlot = (name: string): boolean =>
+  /^allwrite(_\d+)?$/.test(name) || name.startsWith(slotCopyPrefix)
 
 const agentPublication = 'allwrite'
 
@@ -123,11 +140,11 @@ const namesIn = (list: string): readonly string[] =>
   )
 
 /** The legacy keywords that may follow CREATE_REPLICATION_SLOT … LOGICAL plugin. */
-const legacyOptions: ReadonlySet<string> = new Set([
-  'export_snapshot',
-  'noexport_snapshot',
-  'use_snapshot',
-  'two_phase',
+const legacyOptions: ReadonlyMap<string, readonly [name: string, value: string]> = new Map([
+  ['export_snapshot', ['snapshot', 'export']],
+  ['noexport_snapshot', ['snapshot', 'nothing']],
+  ['use_snapshot', ['snapshot', 'use']],
+  ['two_phase', ['two_phase', '']],
 ])
 
 type Parser = (rest: readonly Token[]) => ReplicationCommand
@@ -143,12 +160,17 @@ const createSlot: Parser = ([name, ...rest]) => {
   if (kind?.text !== 'logical' || kind.kind !== 'word' || !isName(plugin)) return syntaxError
   if (isReservedSlot(name.text)) return reserved('replication slot', name.text)
   const legacy = options.length > 0 && options.every((word) => word.kind === 'word' && legacyOptions.has(word.text))
-  const behind = legacy ? { text: ` ${options.map(({ text }) => text.toUpperCase()).join(' ')}` } : optionsText(options)
+  const behind = legacy
+    ? {
+        text: ` ${options.map(({ text }) => text.toUpperCase()).join(' ')}`,
+        values: new Map(options.map(({ text }) => legacyOptions.get(text)!)),
+      }
+    : optionsText(options)
   if (behind === undefined) return syntaxError
   return {
     kind: 'command',
     text: `CREATE_REPLICATION_SLOT ${quoteIdentifier(name.text)}${temporary ? ' TEMPORARY' : ''} LOGICAL ${quoteIdentifier(plugin.text)}${behind.text}`,
-    creates: name.text,
+    request: { verb: 'create', slot: name.text, plugin: plugin.text, isTemporary: temporary, options: behind.values },
   }
 }
 
@@ -163,24 +185,29 @@ const start: Parser = ([word, name, kind, at, ...rest]) => {
   return {
     kind: 'command',
     text: `START_REPLICATION SLOT ${quoteIdentifier(name.text)} LOGICAL ${at.text}${options.text}`,
-    streams: name.text,
+    request: { verb: 'start', slot: name.text, lsn: at.text, options: options.values },
   }
 }
 
 /** Returns a parser for a command on an existing slot. */
 const aboutSlot =
-  (keyword: string, behind: (rest: readonly Token[]) => string | undefined): Parser =>
+  (verb: 'read' | 'drop' | 'alter', behind: (rest: readonly Token[]) => string | undefined): Parser =>
   ([name, ...rest]) => {
     const text = behind(rest)
     if (!isName(name) || text === undefined) return syntaxError
     if (isReservedSlot(name.text)) return reserved('replication slot', name.text)
-    return { kind: 'command', text: `${keyword} ${quoteIdentifier(name.text)}${text}` }
+    return {
+      kind: 'command',
+      text: `${verb.toUpperCase()}_REPLICATION_SLOT ${quoteIdentifier(name.text)}${text}`,
+      request: verb === 'drop' ? { verb, slot: name.text, waits: text !== '' } : { verb, slot: name.text },
+    }
   }
 
 const nothing = (rest: readonly Token[]): string | undefined => (rest.length === 0 ? '' : undefined)
 
 const parsers: Readonly<Record<string, Parser>> = {
-  identify_system: (rest) => (rest.length === 0 ? { kind: 'command', text: 'IDENTIFY_SYSTEM' } : syntaxError),
+  identify_system: (rest) =>
+    rest.length === 0 ? { kind: 'command', text: 'IDENTIFY_SYSTEM', request: { verb: 'identify' } } : syntaxError,
   timeline_history: ([id, ...rest]) =>
     id?.kind === 'number' && rest.length === 0 ? { kind: 'command', text: `TIMELINE_HISTORY ${id.text}` } : syntaxError,
   show: (rest) => {
@@ -193,11 +220,11 @@ const parsers: Readonly<Record<string, Parser>> = {
   },
   create_replication_slot: createSlot,
   start_replication: start,
-  read_replication_slot: aboutSlot('READ_REPLICATION_SLOT', nothing),
-  drop_replication_slot: aboutSlot('DROP_REPLICATION_SLOT', ([wait, ...rest]) =>
+  read_replication_slot: aboutSlot('read', nothing),
+  drop_replication_slot: aboutSlot('drop', ([wait, ...rest]) =>
     wait === undefined ? '' : wait.kind === 'word' && wait.text === 'wait' && rest.length === 0 ? ' WAIT' : undefined,
   ),
-  alter_replication_slot: aboutSlot('ALTER_REPLICATION_SLOT', (rest) => optionsText(rest)?.text),
+  alter_replication_slot: aboutSlot('alter', (rest) => optionsText(rest)?.text),
   base_backup: () => refuse('BASE_BACKUP', physicalReplicationRejection),
   upload_manifest: () => refuse('UPLOAD_MANIFEST', physicalReplicationRejection),
 }

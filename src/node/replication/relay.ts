@@ -6,6 +6,7 @@
  *   agent's own objects and data (replication-commands.ts, stream.ts).
  * - A WAL sender can run SQL, and would commit without the agent. Only provably read-only statements are therefore
  *   forwarded, and the backend is read-only as well. All others are rejected (0A000).
+ * - If the client has come through an endpoint, a feature answers the commands for cluster slots (contract.ts).
  * - Only one Query runs at a time. The next one stays unread until the previous one is answered, so that a rejection by
  *   the relay arrives in order.
  * - Backpressure applies in both directions. A slow client uses no memory here, and the WAL that its slot retains is
@@ -20,9 +21,13 @@ import { AllwriteError } from '../../core/errors.ts'
 import { errorResponse, fieldsOfError } from '../../wire/pgwire/errors.ts'
 import { parseParameterStatus } from '../../wire/pgwire/login-messages.ts'
 import { typeByte } from '../../wire/pgwire/frames.ts'
+import { query as queryMessage, readyForQuery } from '../../wire/pgwire/messages.ts'
 import type { SessionInit } from '../session/session-options.ts'
 import type { ClassifiedQuery, ClassifiedStatement, SessionFacts } from '../statement/contract.ts'
 import { parseReplicationCommand } from '../parser/replication-commands.ts'
+import { waitForDrain } from '../util/drained.ts'
+import type { ReplicationHandler, ReplicationSession } from './contract.ts'
+import { startHiddenQuery, type HiddenQuery } from './hidden-query.ts'
 import { createServerOutputFilter, createChangeFilter } from './stream.ts'
 
 /** The maximum size of a client message. Its queries are short, and its status updates are shorter. */
@@ -39,14 +44,15 @@ export interface ReplicationOptions {
    * @throws AllwriteError 53400 if the limit has been reached
    */
   readonly admitSlot: () => Promise<void>
+  readonly handlerOf?: ((session: ReplicationSession) => ReplicationHandler) | undefined
 }
 
 /** A running relay, with the operations that the node needs from any session. */
 export interface Replication {
   /** Resolves when both connections are closed. Never rejects. */
   readonly closed: Promise<void>
-  /** Ends the connection immediately with 57P01. The slot keeps the client's position. */
-  end(): void
+  /** Ends the connection with 57P01. The slot keeps the client's position. @param isOrderly true to wait briefly for it */
+  end(isOrderly?: boolean): void
 }
 
 const type = {
@@ -94,8 +100,6 @@ const checkSql = (text: string, standardConformingStrings: boolean, classify: Re
   }
 }
 
-const readyForQuery = (status: number): Buffer => Buffer.from([type.ready, 0, 0, 0, 5, status])
-
 /** Takes over two authenticated connections synchronously, and relays between them. */
 export const runReplication = (start: SessionInit, options: ReplicationOptions): Replication => {
   const { client, backend } = start
@@ -108,10 +112,14 @@ export const runReplication = (start: SessionInit, options: ReplicationOptions):
   let over = false
   /** Whether a client message is being processed. */
   let serving = false
+  let isHandling = false
+  let hidden: HiddenQuery | undefined
+  const ended = new AbortController()
 
   const sieve = createServerOutputFilter({
     forward(bytes) {
-      if (!client.write(bytes)) backend.pause()
+      if (hidden !== undefined) hidden.push(bytes)
+      else if (!client.write(bytes)) backend.pause()
     },
     onMessage(code, body) {
       if (code === type.ready) {
@@ -131,6 +139,7 @@ export const runReplication = (start: SessionInit, options: ReplicationOptions):
   const finish = (error?: AllwriteError): void => {
     if (over) return
     over = true
+    ended.abort(new AllwriteError('cancelled', 'the replication connection has ended'))
     backend.destroy()
     const timer = setTimeout(() => client.destroy(), lingerMsMax)
     client.once('close', () => clearTimeout(timer))
@@ -144,13 +153,30 @@ export const runReplication = (start: SessionInit, options: ReplicationOptions):
     if (!backend.write(message)) client.pause()
   }
 
-  const queryMessage = (text: string): Buffer => {
-    const body = Buffer.from(`${text}\0`)
-    const message = Buffer.alloc(5 + body.length)
-    message[0] = type.query
-    message.writeUInt32BE(4 + body.length, 1)
-    body.copy(message, 5)
-    return message
+  const handler = options.handlerOf?.({
+    pid: start.backendPid,
+    isInTransaction: () => status !== typeByte('I'),
+    query(sql) {
+      hidden = startHiddenQuery(ended.signal)
+      if (!over) send(queryMessage(sql))
+      return hidden.row.finally(() => (hidden = undefined))
+    },
+    send: async (messages) => (over || client.write(messages) ? undefined : waitForDrain(client)),
+    end: finish,
+    signal: ended.signal,
+  })
+
+  /** Lets the handler respond. The client's further messages are read meanwhile. */
+  const handle = async (respond: () => Promise<void>): Promise<void> => {
+    isHandling = true
+    try {
+      await respond()
+      if (!over) client.write(readyForQuery(status))
+    } catch (error) {
+      if (!over) refuse(AllwriteError.from(error))
+    }
+    isHandling = false
+    await serve()
   }
 
   /**
@@ -162,10 +188,11 @@ export const runReplication = (start: SessionInit, options: ReplicationOptions):
     const command = parseReplicationCommand(text)
     if (command.kind === 'refused') throw command.error
     if (command.kind === 'sql') checkSql(text, standardStrings, options.classify)
-    else {
-      if (command.creates !== undefined) await options.admitSlot()
-      if (command.streams !== undefined) sieve.show(createChangeFilter(await options.pluginOf(command.streams)))
-    }
+    const request = command.kind === 'sql' ? undefined : command.request
+    const respond = await handler?.claim(request)
+    if (respond !== undefined) return over ? undefined : void handle(respond)
+    if (request?.verb === 'create') await options.admitSlot()
+    if (request?.verb === 'start') sieve.show(createChangeFilter(await options.pluginOf(request.slot)))
     busy = true
     if (!over) send(command.kind === 'sql' ? message : queryMessage(command.text))
   }
@@ -185,7 +212,7 @@ export const runReplication = (start: SessionInit, options: ReplicationOptions):
     const length = unread.readUInt32BE(1)
     if (length < 4 || length > clientMessageBytesMax) throw new AllwriteError('protocol', 'invalid message length')
     if (unread.length < 1 + length) return undefined
-    if (busy && unread[0] === type.query) return undefined
+    if ((busy || isHandling) && unread[0] === type.query) return undefined
     const message = unread.subarray(0, 1 + length)
     unread = unread.subarray(1 + length)
     return message
@@ -197,6 +224,8 @@ export const runReplication = (start: SessionInit, options: ReplicationOptions):
       await query(message).catch((error: unknown) => refuse(AllwriteError.from(error)))
     } else if (extended.has(code)) {
       throw new AllwriteError('protocol', 'extended query protocol not supported in a replication connection')
+    } else if (isHandling && (code === type.copyData || code === type.copyDone)) {
+      handler?.receive(message)
     } else if (
       code === type.copyData ||
       code === type.copyDone ||
@@ -257,10 +286,12 @@ export const runReplication = (start: SessionInit, options: ReplicationOptions):
   void serve()
 
   return {
-    closed: Promise.all([closedOf(client), closedOf(backend)]).then(() => undefined),
-    end: () =>
-      finish(
-        new AllwriteError('unavailable', 'terminating connection due to administrator command', { sqlState: '57P01' }),
-      ),
+    closed: Promise.all([closedOf(client), closedOf(backend)]).then(() => handler?.close()),
+    end(isOrderly = false) {
+      const message = 'terminating connection due to administrator command'
+      const terminate = (): void => finish(new AllwriteError('unavailable', message, { sqlState: '57P01' }))
+      if (isOrderly && handler !== undefined) void handler.finish().then(terminate)
+      else terminate()
+    },
   }
 }

@@ -1,5 +1,5 @@
 /**
- * Enforces limits on the replication slots of the node's users. A slot whose client is gone would otherwise retain WAL
+ * Enforces limits on the node slots of the node's users. A slot whose client is gone would otherwise retain WAL
  * and catalog rows until the disk is full (ADR 36).
  *
  * `max_slot_wal_keep_size` is not used, because it would also apply to the agent's own slots, which may legitimately
@@ -8,7 +8,7 @@
  * @module
  */
 import { AllwriteError } from '../../core/errors.ts'
-import { isReservedSlot } from '../parser/replication-commands.ts'
+import { isReservedSlot, slotCopyPrefix } from '../parser/replication-commands.ts'
 import { userSlotsMax } from '../util/limits.ts'
 import type { Query } from '../util/query.ts'
 
@@ -40,11 +40,12 @@ interface Slot {
   readonly heldBytes: number
 }
 
-/** Lists all slots except the temporary ones that the agent and copying peers use. */
+/** Lists all slots except those that the agent, the cluster slots and copying peers use. */
 const slotsSql = `SELECT s.slot_name, s.active_pid::text,
     coalesce(pg_wal_lsn_diff(pg_current_wal_insert_lsn(), s.restart_lsn), 0)::text AS held
   FROM pg_get_replication_slots() s LEFT JOIN LATERAL pg_stat_get_activity(s.active_pid) a ON s.active_pid IS NOT NULL
   WHERE NOT (s.temporary AND a.usesysid IS NOT DISTINCT FROM 'allwrite'::regrole)
+    AND NOT starts_with(s.slot_name, '${slotCopyPrefix}')
   ORDER BY s.restart_lsn`
 
 export const createSlotWatch = ({ query, walBytesMax, log }: SlotWatchOptions): SlotWatch => {

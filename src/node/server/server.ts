@@ -135,9 +135,10 @@ const settingsOf = (options: ServerOptions): Record<string, string> => ({
       helperConnectionsMax +
       connectionsPerDatabase * databasesMax,
   ),
-  max_wal_senders: String(databasesMax + 8 + userSlotsMax),
-  // Twice the user limit, because SQL functions can briefly create more slots (replication/slots.ts).
-  max_replication_slots: String(databasesMax + 8 + 2 * userSlotsMax),
+  // Each cluster slot can have a reader here, besides its client's connection (features/slots).
+  max_wal_senders: String(databasesMax + 8 + 2 * userSlotsMax),
+  // Node slots count twice, because SQL functions can briefly create more. A cluster slot has a copy and a reader.
+  max_replication_slots: String(databasesMax + 8 + 4 * userSlotsMax),
   // Two per database, for the subscription and the SQL applier, one per helper connection, and those for excluded commands.
   max_active_replication_origins: String(2 * databasesMax + helperConnectionsMax + excludedOrigins + 7),
   max_logical_replication_workers: String(databasesMax + 4),

@@ -101,13 +101,13 @@ const builtinsSql = `
 /**
  * Lists the functions added after initdb. Some of the agent's functions replace built-ins and do no more than the
  * originals, so they do not count as user functions (catalog/sql/cdc/publications.sql, catalog/sql/notify, advisory-locks,
- * living-sessions, transaction-ids).
+ * living-sessions, slots, transaction-ids).
  *
  * Every column has a distinct name, because a client that returns rows as objects would lose duplicates.
  */
 const functionsSql = `
   SELECT p.proname,
-    bool_or(NOT (p.proname ~ '^(pg_(notify|get_publication_tables|blocking_pids|logical_emit_message|(try_)?advisory_.*|.*_backend(_pid)?|.*xact_.*|current_snapshot)|txid_.*|currval|lastval)$'
+    bool_or(NOT (p.proname ~ '^(pg_(notify|get_publication_tables|blocking_pids|logical_emit_message|current_wal_.*|(try_)?advisory_.*|.*_backend(_pid)?|.*xact_.*|current_snapshot)|txid_.*|currval|lastval)$'
       AND p.pronamespace = 'pg_catalog'::pg_catalog.regnamespace AND p.proowner = 10))::text AS added,
     bool_or(p.provolatile = 'v' OR p.prokind = 'p')::text AS volatile,
     bool_and(p.pronamespace = 'pg_catalog'::pg_catalog.regnamespace AND p.proowner = 10)::text AS own

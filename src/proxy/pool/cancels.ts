@@ -47,7 +47,12 @@ export class CancelRegistry {
  * Cancels the statement running on a connection. Resolves when the node has accepted the request, or after a timeout.
  * Never rejects.
  */
-export function sendCancelRequest({ target, pid, secret, cancels }: ServerConnection): Promise<void> {
+export function sendCancelRequest({
+  target,
+  pid,
+  secret,
+  cancels,
+}: Pick<ServerConnection, 'target' | 'pid' | 'secret' | 'cancels'>): Promise<void> {
   const request = new Promise<void>((resolve) => {
     const socket = connectToNode(target)
     socket.setTimeout(cancelMsMax, () => socket.destroy())

@@ -3,7 +3,6 @@
  *
  * @module
  */
-import { AllwriteError } from '../../core/errors.ts'
 import { proxyTokenParameter } from '../../login/proxy-token.ts'
 import { SharedNumbers } from '../../threads/shared-numbers.ts'
 import type { StartupMessage } from '../../wire/pgwire/startup.ts'
@@ -44,6 +43,14 @@ const plainName = /^[ -~]{1,63}$/
 type Parameters = PoolKey['parameters']
 
 const withoutName = (parameters: Parameters): Parameters => parameters.filter(([name]) => name !== 'application_name')
+
+/** Returns the start-up parameters that a node gets from the client, in a canonical order. */
+export function parametersOf({ settings, options }: StartupMessage): Parameters {
+  const all = settings
+    .filter(([name]) => !ownParameters.has(name))
+    .sort(([one], [other]) => (one < other ? -1 : one > other ? 1 : 0))
+  return options === '' ? all : [...all, ['options', options]]
+}
 
 /** Identifies a pool key in all threads. */
 export const textOfKey = (key: Pick<PoolKey, 'user' | 'database' | 'parameters' | 'login'>): string =>
@@ -94,18 +101,10 @@ export class PoolKeys {
     this.#options = options
   }
 
-  /** Returns the object shared by all clients with the same pool key. @throws AllwriteError unsupported */
-  of(
-    { user, database, settings, options, replication }: StartupMessage,
-    login: LoginState,
-    nowMs: number,
-  ): AssignedKey {
-    if (replication !== undefined && replication !== 'false')
-      throw new AllwriteError('unsupported', 'replication connections are not supported by the pool')
-    const all = [...settings]
-      .filter(([name]) => !ownParameters.has(name))
-      .sort(([one], [other]) => (one < other ? -1 : one > other ? 1 : 0))
-    if (options !== '') all.push(['options', options])
+  /** Returns the object shared by all clients with the same pool key. */
+  of(startup: StartupMessage, login: LoginState, nowMs: number): AssignedKey {
+    const { user, database } = startup
+    const all = parametersOf(startup)
     const name = all.findLast(([one]) => one === 'application_name')?.[1] ?? ''
     const named = textOfKey({ user, database, login, parameters: all })
     const unnamed = textOfKey({ user, database, login, parameters: withoutName(all) })

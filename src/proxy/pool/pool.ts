@@ -30,7 +30,8 @@ import type { EndpointRoutes, Target } from '../contract.ts'
 import { Administration, clientsMaxDefault } from './administration.ts'
 import { Rebalancer } from './rebalancer.ts'
 import { Contention, type BalancingStatus } from './routing/contention.ts'
-import { CancelRegistry, type CancelKey } from './cancels.ts'
+import { connectForReplication, relayReplication } from './replication.ts'
+import { CancelRegistry, sendCancelRequest, type CancelKey } from './cancels.ts'
 import { Connections, NoNodeError, requireOpen, type PoolKey, type NodeCounts } from './connections/connections.ts'
 import { Credentials } from './credentials.ts'
 import { newConnectionId } from '../../login/outcome.ts'
@@ -55,7 +56,7 @@ import {
 } from './connections/login-check.ts'
 import { defaultsLostError } from './connections/login-defaults.ts'
 import { firstStatementError } from './connections/responses.ts'
-import { PoolKeys, textOfKey, type AssignedKey } from './pool-keys.ts'
+import { parametersOf, PoolKeys, textOfKey, type AssignedKey } from './pool-keys.ts'
 import { routingDefaultsQuery } from './routing/router.ts'
 import { serveRequests } from './session/requests.ts'
 import { PooledSession } from './session/session.ts'
@@ -477,6 +478,8 @@ class ThreadPool implements Pool {
     assert(role !== undefined, 'only an existing role is authenticated')
     const login = await this.#checkLogin(channel, startup, role, databaseOf(record))
     this.#credentials.loggedIn({ user: startup.user, oid: role.oid, keys })
+    if (startup.replication !== undefined && !/^(?:false|off|no|0)$/i.test(startup.replication))
+      return this.#openReplication(channel, startup, startup.replication)
     const { poolKey, applicationName } = this.#poolKeys.of(startup, login, performance.now())
     this.#credentials.bind(poolKey)
     const counting = login.isLimited ? this.#likelyTarget(poolKey) : undefined
@@ -517,10 +520,40 @@ class ThreadPool implements Pool {
   }
 
   /** Returns the node on which a client's first transaction will run under the default routing. */
-  #likelyTarget({ database }: PoolKey): Target | undefined {
+  #likelyTarget({ database }: Pick<PoolKey, 'database'>): Target | undefined {
     const { routes } = this.#options
     const node = routes.hasWriteNodes && this.#settings.routing === 'database' ? routes.writeNode(database) : undefined
     return node === undefined ? routes.pick(new Set()) : routes.at(node, true)
+  }
+
+  /** A replication client gets a connection of its own. The node validates `mode`. */
+  async #openReplication(channel: Channel, startup: StartupMessage, mode: string): Promise<void> {
+    const { routes } = this.#options
+    const parameters = [['replication', mode], ...parametersOf(startup)] as const
+    this.#credentials.bind(startup)
+    const node = await connectForReplication(routes, this.#likelyTarget(startup), (target) =>
+      this.#credentials.login(target, startup, this.#vouchedParameters(startup, parameters, '')),
+    )
+    const key = this.#cancels.open(startup.minor, () => sendCancelRequest({ ...node, cancels: new Set() }))
+    channel.socket.once('close', () => this.#cancels.close(key))
+    channel.socket.write(greeting(node.parameters, key))
+    relayReplication(routes, channel.socket, channel.reader.release(), node)
+  }
+
+  /** @param connection the ID under which the node counts the connection's commits, or the empty string */
+  #vouchedParameters(
+    { user, database }: LoginNames,
+    parameters: PoolKey['parameters'],
+    connection: string,
+  ): PoolKey['parameters'] {
+    const token = signProxyToken(this.#options.keys.vouchKey(), { user, database, connection }, Date.now())
+    return [
+      ['user', user],
+      ['database', database],
+      ...parameters,
+      ['allwrite.connection', connection],
+      [proxyTokenParameter, token],
+    ]
   }
 
   #openConsole(channel: Channel, startup: StartupMessage, role: RoleRecord | undefined): void {
@@ -663,16 +696,9 @@ class ThreadPool implements Pool {
 
   /** @param options start-up options that precede the client's own */
   async #open(target: Target, poolKey: PoolKey, options: string): Promise<ServerConnection> {
-    const { keys: proxy } = this.#options
     const id = this.#counts ? newConnectionId(target.node) : undefined
-    const { user, database } = poolKey
-    const parameters = [
-      ['user', user],
-      ['database', database],
-      ...withOptions(poolKey.parameters, options),
-      ['allwrite.connection', id ?? ''],
-      [proxyTokenParameter, signProxyToken(proxy.vouchKey(), { user, database, connection: id ?? '' }, Date.now())],
-    ] as const
+    const { database } = poolKey
+    const parameters = this.#vouchedParameters(poolKey, withOptions(poolKey.parameters, options), id ?? '')
     const login = await this.#credentials.login(target, poolKey, parameters)
     const connection: ServerConnection = new ServerConnection({
       ...login,

@@ -9,6 +9,7 @@ import { realpathSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { clusterResourceId, rootAccessKey } from '../../../aws/cluster-access.ts'
 import { AllwriteError } from '../../../core/errors.ts'
+import type { SlotStatus } from '../../../core/slot-status.ts'
 import { describeSummary, type VerificationSummary } from '../../../core/verification.ts'
 import { proxyKeys } from '../../../login/proxy-token.ts'
 import { backupLines } from '../../backups/status.ts'
@@ -192,6 +193,14 @@ const versionLines = ({ release, clusterVersion }: ClusterStatus): readonly stri
   `${release === undefined ? '' : `release ${release}, `}${describeVersion(clusterVersion)}`,
 ]
 
+const slotLine = (slot: SlotStatus, paint: ReturnType<typeof createColors>): string => {
+  const start = `slot ${slot.name} of ${JSON.stringify(slot.database)}`
+  if (slot.state === 'lost') return paint.red(`${start}: lost; drop it, and start again from a snapshot`)
+  const retained = `${Math.round(slot.retainedBytes / 2 ** 20)} of ${Math.round(slot.retainedBytesMax / 2 ** 20)} MiB`
+  const line = `${start}: ${slot.state}, ${slot.lagEntries} entries behind, retains ${retained}`
+  return slot.retainedBytes > slot.retainedBytesMax / 2 ? paint.yellow(line) : line
+}
+
 const verificationLine = (summary: VerificationSummary, paint: ReturnType<typeof createColors>): string => {
   const line = `last verification: ${summary.finishedAt}, ${describeSummary(summary)}`
   if (summary.unresolved.length > 0) return paint.red(`${line}; run "allwrite verify" for details`)
@@ -237,6 +246,7 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
     ...lines.map((row, index) => paintState(row, status.nodes[index])),
     ...status.nodes.flatMap((node) => (node.note === undefined ? [] : [paint.dim(`${node.id}: ${node.note}`)])),
     ...(status.writeNodes?.length ? ['', ...writeNodeLines(status)] : []),
+    ...(status.slots === undefined ? [] : ['', ...status.slots.map((slot) => slotLine(slot, paint))]),
     ...(status.backtrack === undefined ? [] : ['', `earliest backtrack point: ${status.backtrack.earliestTime}`]),
     ...(status.verification === undefined ? [] : ['', verificationLine(status.verification, paint)]),
     ...(status.rotation === undefined ? [] : ['', paint.yellow(`key rotation: ${describeRotation(status.rotation)}`)]),

@@ -32,8 +32,11 @@ import {
 const queuedMax = 16_384
 const queuedBytesMax = 8 << 20
 
-/** The changes of one record, or its chunks. */
-export type Changes = Uint8Array | AsyncIterable<Uint8Array>
+export interface Changes {
+  /** The changes of one record, or its chunks. */
+  readonly changes: Uint8Array | AsyncIterable<Uint8Array>
+  readonly label?: string | undefined
+}
 
 export interface RecordSteps {
   /**
@@ -215,8 +218,8 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
         index += await runStep({ steps, index, search }, step, waived)
       }
     }
-    for (const changes of records) {
-      read.begin()
+    for (const { changes, label } of records) {
+      read.begin(label)
       if (changes instanceof Uint8Array) {
         forEachMessage(changes, read.message)
         continue

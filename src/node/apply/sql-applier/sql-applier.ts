@@ -14,11 +14,13 @@
 import type pg from 'pg'
 import { assert } from '../../../core/errors.ts'
 import { formatLsn, lsnOfPosition, type Position } from '../../../core/ids.ts'
+import { quoteString } from '../../../core/quote.ts'
 import type { WritesetRecord } from '../../../core/writeset.ts'
 import { applyEpilogue, applyPreamble, restartEpilogue } from '../../catalog/ddl.ts'
 import { onlyRestartSequences } from '../../catalog/schema-changes.ts'
 import { openApplySession } from './apply-session.ts'
-import type { ReadChunks } from '../batch.ts'
+import type { LabelOf, ReadChunks } from '../batch.ts'
+import { hiddenMessagePrefix } from '../internal-rows.ts'
 import type { WaivedChecks } from './check-bypass.ts'
 import { createRecordSteps, type Changes } from './record-steps.ts'
 import { createRemedies, isOidError } from './remedies.ts'
@@ -71,6 +73,7 @@ export interface SqlApplierOptions extends TableMetadata {
   readonly origin: string
   readonly backendPid: number
   readonly readChunks: ReadChunks
+  readonly labelOf?: LabelOf
   /** Called before a transaction that contains statements commits. */
   readonly onSchemaChanging: () => void
   /** Called after that commit. @param relations the relations that it had locked, as `applyEpilogue` reports them */
@@ -96,6 +99,11 @@ const epilogueOf = (records: readonly WritesetRecord[]): string =>
 
 const positionSql = (position: Position): string =>
   `SELECT pg_catalog.pg_replication_origin_xact_setup('${formatLsn(lsnOfPosition(position))}', pg_catalog.now())`
+
+/** A speculative apply precedes its label, so the label is written outside the transaction, and names it. */
+const announceSql = (label: string): string =>
+  `SELECT allwrite.raw_pg_logical_emit_message(false, '${hiddenMessagePrefix}',
+    pg_catalog.concat(${quoteString(label)}, ' ', allwrite.raw_pg_current_xact_id()::pg_catalog.xid))`
 
 export const createSqlApplier = async (options: SqlApplierOptions): Promise<SqlApplier> => {
   const { client, origin } = options
@@ -142,8 +150,10 @@ export const createSqlApplier = async (options: SqlApplierOptions): Promise<SqlA
     options.onSchemaChanged(records, changed.relations)
   }
 
-  const changesOf = (record: WritesetRecord): Changes =>
-    record.changes.kind === 'inline' ? record.changes.bytes : options.readChunks(record)
+  const changesOf = (record: WritesetRecord): Changes => ({
+    changes: record.changes.kind === 'inline' ? record.changes.bytes : options.readChunks(record),
+    label: options.labelOf?.(record),
+  })
 
   const attempt = (
     position: Position,
@@ -196,10 +206,12 @@ export const createSqlApplier = async (options: SqlApplierOptions): Promise<SqlA
       orUndo(async () => {
         if (!begun) await session.begin(hasDdl ? beginSql : beginPreparedSql)
         begun = false
-        await steps.run([chunks], new Set())
+        await steps.run([{ changes: chunks }], new Set())
       }),
     commit: (position, record) =>
       orUndo(async () => {
+        const label = options.labelOf?.(record)
+        if (label !== undefined) await client.query(announceSql(label))
         if (record.schemaChange) await commitSchemaChange(position, [record])
         else await session.end(positionSql(position), 'COMMIT')
       }),

@@ -20,6 +20,7 @@ import {
 import { isMessageTable, isNotificationTable } from '../../capture/decoder.ts'
 import { linesOf, parseLoad, type Load } from '../../catalog/bulk-loads.ts'
 import type { QualifiedName } from '../../catalog/relations.ts'
+import { hiddenMessagePrefix } from '../internal-rows.ts'
 import type { WritingChecks } from '../writing-checks.ts'
 import { buildRowSearchKey, type RowSearchKey } from './row-search.ts'
 import { tableOf, truncateSql, type SqlStatement } from './row-sql.ts'
@@ -83,6 +84,8 @@ export type Step =
 const valuesMax = 16_384
 const insertBytesMax = 1 << 20
 
+const emitSql = 'SELECT allwrite.raw_pg_logical_emit_message(true, $1, $2::pg_catalog.bytea)'
+
 /**
  * Returns the statement that delivers a row of `allwrite.notification` (channel and payload) or `allwrite.message` (prefix
  * and content).
@@ -90,9 +93,7 @@ const insertBytesMax = 1 << 20
 const eventSql = (relation: Relation, change: RowChange): SqlStatement => {
   assert(change.kind === 'insert', 'a notification or logical message is an inserted row')
   return {
-    text: isMessageTable(relation)
-      ? 'SELECT allwrite.raw_pg_logical_emit_message(true, $1, $2::pg_catalog.bytea)'
-      : 'SELECT allwrite.deliver($1, $2)',
+    text: isMessageTable(relation) ? emitSql : 'SELECT allwrite.deliver($1, $2)',
     values: change.new.slice(0, 2).map((value) => (value == null ? null : Buffer.from(value).toString('utf8'))),
   }
 }
@@ -125,8 +126,8 @@ export interface TableMetadata {
 }
 
 export interface StepReader {
-  /** Starts the next record. */
-  begin(): void
+  /** Starts the next record. @param label the text of a hidden logical message that precedes its changes */
+  begin(label?: string): void
   /** Processes one message of the record. Steps keep views into the message. */
   readonly message: (message: Buffer) => void
   /**
@@ -231,7 +232,9 @@ export const createStepReader = ({ rootOf }: TableMetadata): StepReader => {
   }
 
   return {
-    begin() {
+    begin(label) {
+      if (label !== undefined)
+        steps.push({ kind: 'event', sql: { text: emitSql, values: [hiddenMessagePrefix, label] } })
       relations = []
       session = defaultOriginSession
       isFirst = true

@@ -20,7 +20,7 @@ REVOKE ALL ON FUNCTION allwrite.raw_${name}(${args}) FROM PUBLIC;`
 /**
  * Runs first. Moves the built-ins that the agent's own functions call by their raw names, and whose replacements do
  * more for users (features/activity, features/advisory-locks, features/logical-messages, features/pid-registry,
- * features/transaction-ids). All roles may call them.
+ * features/slots, features/transaction-ids). All roles may call them.
  */
 export const rawBuiltinsSql = String.raw`
 CREATE SCHEMA IF NOT EXISTS allwrite AUTHORIZATION allwrite;
@@ -31,6 +31,7 @@ ${[
   ['pg_backend_pid', ''],
   ['pg_blocking_pids', 'integer'],
   ...['text', 'bytea'].map((content) => ['pg_logical_emit_message', `boolean, text, ${content}, boolean`]),
+  ...['', '_insert', '_flush'].map((kind) => [`pg_current_wal${kind}_lsn`, '']),
   ['pg_cancel_backend', 'integer'],
   ['pg_terminate_backend', 'integer, bigint'],
   ...['pg_current_xact_id', 'txid_current', 'pg_current_snapshot', 'txid_current_snapshot'].map((name) => [name, '']),

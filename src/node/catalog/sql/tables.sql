@@ -26,7 +26,7 @@ CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.ddl (
 );
 -- objects: the names of the objects that the command changed, from pg_identify_object_as_address().
 ALTER TABLE allwrite.ddl ADD COLUMN IF NOT EXISTS objects text[] NOT NULL DEFAULT '{}';
-ALTER TABLE allwrite.ddl ADD COLUMN IF NOT EXISTS at pg_lsn NOT NULL DEFAULT pg_current_wal_insert_lsn();
+ALTER TABLE allwrite.ddl ADD COLUMN IF NOT EXISTS at pg_lsn NOT NULL DEFAULT allwrite.raw_pg_current_wal_insert_lsn();
 -- facts: what the origin's agent needs to make the text independent of the session (catalog/resolve.ts).
 ALTER TABLE allwrite.ddl ADD COLUMN IF NOT EXISTS session_name text NOT NULL DEFAULT session_user, ADD COLUMN IF NOT EXISTS facts jsonb NOT NULL DEFAULT '{}';
 CREATE INDEX IF NOT EXISTS ddl_xid ON allwrite.ddl (xid);

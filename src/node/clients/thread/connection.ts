@@ -11,6 +11,7 @@ import type { ProcedureServices } from '../../session/procedures/services.ts'
 import { runSession, type Session, type SessionOptions } from '../../session/session.ts'
 import { SharedStatus } from '../../session/shared-status.ts'
 import { restrictForReader } from '../../session/transaction/reader-restriction.ts'
+import { soleHook } from '../../util/hooks.ts'
 import { passCancel } from '../login/cancel.ts'
 import type { SessionStart } from '../login/login.ts'
 import type { ClientControl, SessionControl, SessionService } from '../protocol.ts'
@@ -59,9 +60,10 @@ const startReplication = ({ node }: ThreadContext, { start, database }: Opened):
     classify: (text, facts) => database.classifier.classify(text, facts),
     pluginOf: (slot) => node.call('pluginOf', slot),
     admitSlot: () => node.call('admitSlot'),
+    handlerOf: start.pooled === undefined ? undefined : soleHook(database.hooks, 'replication'),
   })
   const control: ClientControl = {
-    command: (command) => void (['drop', 'leave', 'end'].includes(command) && replication.end()),
+    command: (command) => void (['drop', 'leave', 'end'].includes(command) && replication.end(command !== 'drop')),
     describe: async () => ({ address, activity: undefined }),
   }
   return { closed: replication.closed, control }

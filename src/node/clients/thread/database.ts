@@ -121,7 +121,7 @@ export const openThreadDatabase = (context: ThreadContext, id: number, name: str
   const hooks = [...features.flatMap(({ inThread }) => inThread?.(host) ?? []), openSessionReservations(host, numbers)]
   const batchQueues = new BatchQueues(
     createBatchableTables((...args) => service.call('catalogQuery', ...args), host.catalogState),
-    () => numbers.get('hasRemoteReservation') === 1,
+    () => numbers.get('hasRemoteReservation') === 1 || numbers.get('isUnbatched') === 1,
     () => view.health.keepsHistory,
   )
   const database: ThreadDatabase = {

@@ -27,7 +27,7 @@ export const executeRequest = async (
     missing: missing.map((node) => nodeName(nodeId(node))).join(', '),
   })
   const [type = '', ...words] = String(about).split(' ')
-  if (type === 'sequence-positions' || type === 'missed-notifications')
+  if (type === 'sequence-positions' || type === 'missed-notifications' || type === 'slots')
     return respond(await activity.forward(type, { databaseOid: database.oid, role: reader.name, words }))
   switch (about) {
     case 'local sessions':

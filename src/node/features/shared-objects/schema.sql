@@ -149,7 +149,7 @@ BEGIN
     VALUES (command, 'allwrite',
             allwrite.session_settings() || coalesce((SELECT allwrite.role_settings(r) FROM pg_authid r WHERE r.oid = to_regrole(substring(command, '^CREATE ROLE (.*)'))), '{}'),
             '{}', 'statement',
-            CASE WHEN alone OR number > cardinality(made) THEN pg_current_wal_insert_lsn() ELSE '0/0' END);
+            CASE WHEN alone OR number > cardinality(made) THEN allwrite.raw_pg_current_wal_insert_lsn() ELSE '0/0' END);
   END LOOP;
   RETURN to_json(told);
 END $$;

@@ -127,6 +127,26 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.local_transaction_id(bigint) FROM PUBLIC;
 
+-- A change stream shows the lower 32 bits of every transaction, also of those that have taken no ID (features/slots).
+-- Returns a snapshot whose lower bits agree with the server's own. undecided: this node's open IDs without a commit.
+CREATE OR REPLACE FUNCTION allwrite.streamed_snapshot(raw pg_snapshot, newest bigint, undecided int8multirange)
+RETURNS pg_snapshot LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  WITH bounds (low, high) AS (
+    SELECT pg_snapshot_xmin(raw)::text::bigint & 4294967295,
+           newest << 32 | (pg_snapshot_xmax(raw)::text::bigint & 4294967295)),
+  running (id) AS (
+    SELECT id FROM (SELECT lower(r), upper(r), allwrite.local_transaction_id(lower(r)) FROM unnest(undecided) r OFFSET 0)
+           r (low, high, base), generate_series(r.low, r.high - 1) id, CAST((r.base + id - r.low)::text AS xid8) xid
+     WHERE CASE WHEN pg_visible_in_snapshot(xid, raw) THEN allwrite.raw_pg_xact_status(xid) END
+           IS DISTINCT FROM 'committed'
+    UNION SELECT newest << 32 | (xid::text::bigint & 4294967295) FROM pg_snapshot_xip(raw) xid),
+  listed (id) AS (
+    SELECT id FROM running UNION SELECT (SELECT min(id) FROM running) >> 32 << 32 | b.low FROM bounds b)
+  SELECT concat(coalesce(min(l.id), b.high), ':', b.high, ':', string_agg(l.id::text, ',' ORDER BY l.id))::pg_snapshot
+    FROM bounds b LEFT JOIN listed l ON l.id < b.high GROUP BY b.high
+$$;
+REVOKE ALL ON FUNCTION allwrite.streamed_snapshot(pg_snapshot, bigint, int8multirange) FROM PUBLIC;
+
 -- Returns the cluster-wide form of the calling statement's snapshot, or NULL if no ID has been allocated yet.
 CREATE OR REPLACE FUNCTION allwrite.cluster_snapshot() RETURNS pg_snapshot
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET plan_cache_mode = force_generic_plan SET jit = off AS $$
@@ -160,6 +180,9 @@ BEGIN
       FROM allwrite.transaction_commit c WHERE c.id >> 32 = next_term AND c.id IS DISTINCT FROM own_id;
     to_read := to_read - int8multirange(int8range(NULL, (next_term + 1) << 32));
   END LOOP;
+  IF open_ids = coalesce(local_ids, '{}') AND allwrite.slot_file() IS NOT NULL THEN
+    RETURN allwrite.streamed_snapshot(raw, newest, open_ids - committed);
+  END IF;
   -- The IDs of the newest term need not be listed beyond its last commit. If it has none that are open, it has no
   -- transactions, and the lower bits match the server's own snapshot.
   bound := greatest(upper(committed), coalesce(lower(open_ids * int8multirange(int8range(newest << 32, NULL))),

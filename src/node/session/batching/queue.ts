@@ -48,19 +48,19 @@ interface Waiting {
 export class BatchQueues {
   readonly #batchQueues = new Map<string, Queue>()
   readonly #tables: BatchableTables
-  readonly #hasRemoteReservation: () => boolean
+  readonly #isSuspended: () => boolean
   readonly #keepsHistory: () => boolean
 
   /** @param keepsHistory returns true if the journal must show which statement changed each row */
-  constructor(tables: BatchableTables, hasRemoteReservation: () => boolean, keepsHistory: () => boolean) {
+  constructor(tables: BatchableTables, isSuspended: () => boolean, keepsHistory: () => boolean) {
     this.#keepsHistory = keepsHistory
     this.#tables = tables
-    this.#hasRemoteReservation = hasRemoteReservation
+    this.#isSuspended = isSuspended
   }
 
   /** Returns true if writes to these tables may be batched. */
   allow(targets: readonly BatchTarget[]): boolean {
-    return !this.#hasRemoteReservation() && this.#tables.allow(targets)
+    return !this.#isSuspended() && this.#tables.allow(targets)
   }
 
   /** Finds a session's statement. Once its batch is running, `leader` is the session whose backend runs it. */

@@ -47,7 +47,7 @@ const noTypes = Buffer.alloc(2)
 const beginSql = Buffer.from('BEGIN READ WRITE')
 const timeoutSql = Buffer.from(`SET LOCAL lock_timeout = ${lockMs}`)
 const immediateSql = Buffer.from('SET CONSTRAINTS ALL IMMEDIATE')
-const boundarySql = Buffer.from('SELECT pg_catalog.pg_current_wal_insert_lsn() AS allwrite_boundary')
+const boundarySql = Buffer.from('SELECT allwrite.raw_pg_current_wal_insert_lsn() AS allwrite_boundary')
 /** Counts the transaction for its pooled connections, unless it wrote nothing. */
 const countSql = Buffer.from(
   'SELECT CASE WHEN allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL THEN allwrite.count_transactions($1) END',

@@ -71,7 +71,7 @@ CREATE OR REPLACE PROCEDURE allwrite.open_transaction()
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_indexscan = on AS $$
 DECLARE
-  start pg_lsn := pg_current_wal_insert_lsn();
+  start pg_lsn := allwrite.raw_pg_current_wal_insert_lsn();
   opened allwrite.procedure;
 BEGIN
   IF NOT EXISTS (SELECT FROM allwrite.procedure p WHERE p.pid = allwrite.raw_pg_backend_pid()) THEN RETURN; END IF;

@@ -19,7 +19,8 @@ export interface CodeSummary extends Readonly<Record<keyof Reach, boolean>> {
 }
 
 /** Functions that act outside the database. The cached catalog lacks those of an extension that the transaction has created. */
-const externalName = /^(?:dblink(?:_exec|_send_query|_open)?|lo_export|pg_file_(?:write|rename|unlink))$/
+const externalName =
+  /^(?:dblink(?:_exec|_send_query|_open)?|lo_export|pg_logical_slot_get_(?:binary_)?changes|pg_file_(?:write|rename|unlink))$/
 /** The words with which code runs SQL that it has computed. */
 const dynamicName = /^(?:execute|query_to_xml.*|ts_stat|ts_rewrite|crosstab\d?|connectby|xpath_table)$/
 /** The first words of the commands that fire event triggers. */

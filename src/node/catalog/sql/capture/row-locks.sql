@@ -177,7 +177,7 @@ DECLARE
   range_max CONSTANT numeric := 4 * 1024 * 1024;
   -- The maximum number of row keys that a record has for one table (key-set.ts, rowKeysMax).
   rows_max CONSTANT int := 4096;
-  upto pg_lsn := pg_current_wal_flush_lsn();
+  upto pg_lsn := allwrite.raw_pg_current_wal_flush_lsn();
   rows jsonb := '[]';
   whole oid[];
   of_rows oid[];

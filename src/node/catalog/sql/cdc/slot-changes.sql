@@ -4,6 +4,8 @@
  * built-ins are therefore restricted to the agent, and these replacements apply the same filter.
  *
  * Like the relay, they understand pgoutput and test_decoding. Output of other plugins is passed through unchanged.
+ *
+ * The agent reads a cluster slot (features/slots). That call also checks the role's privilege for all slots.
  */
 
 CREATE OR REPLACE FUNCTION pg_catalog.pg_logical_slot_@verb@_changes(slot_name name, upto_lsn pg_lsn, upto_nchanges integer, VARIADIC options text[] DEFAULT '{}',
@@ -13,10 +15,12 @@ DECLARE
   wanted integer := $3;
   decoded integer;
   shown boolean := false;
+  page json := allwrite.use_slot('@verb@', $1, jsonb_build_object(
+    'upto', $2, 'count', $3, 'options', $4, 'settings', allwrite.output_settings(), 'binary', false));
 BEGIN
-  IF NOT EXISTS (SELECT FROM pg_roles r WHERE r.rolname = allwrite.session_role() AND (r.rolreplication OR r.rolsuper)) THEN
-    RAISE EXCEPTION 'permission denied to use replication slots' USING ERRCODE = '42501',
-      DETAIL = 'Only roles with the REPLICATION attribute may use replication slots.';
+  IF page IS NOT NULL THEN
+    RETURN QUERY SELECT c.lsn, c.xid, convert_from(c.data, 'UTF8') FROM allwrite.slot_changes(page) c;
+    RETURN;
   END IF;
   -- Only flushed WAL is decoded, and journaled transactions commit locally without a flush.
   PERFORM allwrite.raw_pg_logical_emit_message(false, 'allwrite_flush', '', true);
@@ -49,10 +53,12 @@ DECLARE
   -- Between Stream Start and Stream Stop each message begins with a transaction id.
   streaming boolean := false;
   at integer;
+  page json := allwrite.use_slot('@verb@', $1, jsonb_build_object(
+    'upto', $2, 'count', $3, 'options', $4, 'settings', allwrite.output_settings(), 'binary', true));
 BEGIN
-  IF NOT EXISTS (SELECT FROM pg_roles r WHERE r.rolname = allwrite.session_role() AND (r.rolreplication OR r.rolsuper)) THEN
-    RAISE EXCEPTION 'permission denied to use replication slots' USING ERRCODE = '42501',
-      DETAIL = 'Only roles with the REPLICATION attribute may use replication slots.';
+  IF page IS NOT NULL THEN
+    RETURN QUERY SELECT c.lsn, c.xid, c.data FROM allwrite.slot_changes(page) c;
+    RETURN;
   END IF;
   -- Only flushed WAL is decoded, and journaled transactions commit locally without a flush.
   PERFORM allwrite.raw_pg_logical_emit_message(false, 'allwrite_flush', '', true);

@@ -31,7 +31,7 @@ DECLARE
   written pg_lsn; sent pg_lsn; sent_before pg_lsn; walsender integer; deadline timestamptz;
 BEGIN
   -- No WAL has been written since the last command that was excluded from decoding (decoding-exclusion.sql).
-  IF EXISTS (SELECT FROM allwrite.quiet_until q WHERE q.xid = allwrite.raw_pg_current_xact_id_if_assigned() AND q.at = pg_current_wal_insert_lsn()) THEN RETURN; END IF;
+  IF EXISTS (SELECT FROM allwrite.quiet_until q WHERE q.xid = allwrite.raw_pg_current_xact_id_if_assigned() AND q.at = allwrite.raw_pg_current_wal_insert_lsn()) THEN RETURN; END IF;
   PERFORM allwrite.resume_streaming(false);
   written := allwrite.raw_pg_logical_emit_message(false, 'allwrite_flush', '', true);
   FOR round IN 1 .. 2147483647 LOOP
@@ -162,7 +162,7 @@ BEGIN
   PERFORM count(*) FROM pg_event_trigger_ddl_commands();
   -- The command sees all DDL that has committed by now (ADR 89). With a fixed snapshot, our own queries would not.
   IF allwrite.running_command_kinds() = '' AND current_setting('transaction_isolation') = 'read committed' THEN
-    PERFORM set_config('allwrite.ddl_began', pg_current_wal_insert_lsn()::text, true);
+    PERFORM set_config('allwrite.ddl_began', allwrite.raw_pg_current_wal_insert_lsn()::text, true);
     -- Locking an object makes the backend process its cache invalidations.
     PERFORM pg_get_object_address('language', '{internal}', '{}');
   END IF;

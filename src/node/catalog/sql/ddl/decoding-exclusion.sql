@@ -94,7 +94,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   IF NOT pg_replication_origin_session_is_setup() THEN RETURN; END IF;
   PERFORM pg_replication_origin_session_reset();
-  INSERT INTO allwrite.quiet_until SELECT x, pg_current_wal_insert_lsn() FROM allwrite.raw_pg_current_xact_id_if_assigned() x WHERE num_nulls(x) = 0
+  INSERT INTO allwrite.quiet_until SELECT x, allwrite.raw_pg_current_wal_insert_lsn() FROM allwrite.raw_pg_current_xact_id_if_assigned() x WHERE num_nulls(x) = 0
   ON CONFLICT (xid) DO UPDATE SET at = excluded.at;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.end_quiet_command() FROM PUBLIC;

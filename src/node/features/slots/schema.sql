@@ -1,0 +1,137 @@
+/**
+ * The SQL interface of cluster slots. Each function asks the agent first (sql-calls.ts), and falls back to the server's
+ * own slots.
+ */
+
+-- Only the first database's table has rows. database: its ID. history: that of the journal when the slot was created.
+CREATE TABLE IF NOT EXISTS allwrite.slot (
+  name name PRIMARY KEY,
+  id text NOT NULL,
+  database oid NOT NULL,
+  plugin name NOT NULL,
+  confirmed pg_lsn NOT NULL,
+  history integer NOT NULL,
+  is_lost boolean NOT NULL DEFAULT false
+);
+REVOKE ALL ON allwrite.slot FROM PUBLIC;
+
+-- Returns NULL if the cluster has no slot (state.ts).
+CREATE OR REPLACE FUNCTION allwrite.slot_file() RETURNS json
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+RETURN pg_read_file(btrim(current_setting('unix_socket_directories'), '"') || '/@stateFileName@', true)::json;
+
+-- Returns NULL if the call does not concern cluster slots. The agent accepts it only from its own role.
+CREATE OR REPLACE FUNCTION allwrite.ask_slots(request json) RETURNS json
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE r record;
+BEGIN
+  SELECT * INTO r FROM json_to_record(allwrite.ask_cluster(
+    concat_ws(' ', '@request@', allwrite.raw_pg_backend_pid(), encode(convert_to(request::text, 'UTF8'), 'hex'))))
+    AS r (value json, state text, message text, detail text, hint text);
+  IF r.state IS NULL THEN RETURN r.value; END IF;
+  IF r.detail IS NULL AND r.hint IS NULL THEN RAISE USING ERRCODE = r.state, MESSAGE = r.message; END IF;
+  IF r.detail IS NULL THEN RAISE USING ERRCODE = r.state, MESSAGE = r.message, HINT = r.hint; END IF;
+  IF r.hint IS NULL THEN RAISE USING ERRCODE = r.state, MESSAGE = r.message, DETAIL = r.detail; END IF;
+  RAISE USING ERRCODE = r.state, MESSAGE = r.message, DETAIL = r.detail, HINT = r.hint;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.slot_file(), allwrite.ask_slots(json) FROM PUBLIC;
+
+-- Makes a call that names a slot, and that needs the REPLICATION attribute.
+CREATE OR REPLACE FUNCTION allwrite.use_slot(call text, slot name, arguments jsonb DEFAULT '{}') RETURNS json
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF session_user = 'allwrite' THEN RETURN NULL; END IF;
+  IF NOT EXISTS (SELECT FROM pg_roles r WHERE r.rolname = allwrite.session_role() AND (r.rolreplication OR r.rolsuper))
+  THEN
+    RAISE EXCEPTION 'permission denied to use replication slots' USING ERRCODE = '42501',
+      DETAIL = 'Only roles with the REPLICATION attribute may use replication slots.';
+  ELSIF starts_with(slot, '@slotCopyPrefix@') THEN
+    RAISE EXCEPTION 'replication slot "%" belongs to the cluster', slot USING ERRCODE = '42501';
+  END IF;
+  RETURN allwrite.ask_slots((arguments || jsonb_build_object('call', call, 'slot', slot))::json);
+END $$;
+
+-- Returns what every role may know. call: 'current' for the LSN alone, or 'list' for the slots too.
+CREATE OR REPLACE FUNCTION allwrite.slot_state(call text) RETURNS json
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE state json := CASE WHEN session_user <> 'allwrite' AND call IN ('current', 'list') THEN allwrite.slot_file() END;
+BEGIN
+  IF state IS NULL THEN RETURN NULL; END IF;
+  IF allwrite.has_agent() THEN RETURN allwrite.ask_slots(json_build_object('call', call)); END IF;
+  IF NOT (state -> 'pooled')::jsonb @> to_jsonb(allwrite.raw_pg_backend_pid()) THEN RETURN NULL; END IF;
+  RETURN CASE call WHEN 'current' THEN state -> 'current' ELSE state END;
+END $$;
+
+CREATE OR REPLACE FUNCTION allwrite.cluster_lsn() RETURNS pg_lsn
+LANGUAGE sql VOLATILE RETURN (allwrite.slot_state('current') #>> '{}')::pg_lsn;
+
+-- Sends a non-transactional message to the cluster slots of this database. Returns its LSN for their clients.
+CREATE OR REPLACE FUNCTION allwrite.stream_message(prefix text, content bytea) RETURNS pg_lsn
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF allwrite.slot_file() IS NULL THEN RETURN NULL; END IF;
+  IF octet_length(prefix) + octet_length(content) > 1024 * 1024 THEN
+    RAISE EXCEPTION 'non-transactional logical message is too large' USING ERRCODE = '54000',
+      DETAIL = 'If the cluster has replication slots, the limit is 1 MiB.', HINT = 'Emit a transactional message.';
+  END IF;
+  RETURN allwrite.ask_slots(json_build_object('call', 'message', 'prefix', prefix, 'content', encode(content, 'hex')))
+    #>> '{}';
+END $$;
+REVOKE ALL ON FUNCTION allwrite.stream_message(text, bytea) FROM PUBLIC;
+
+-- The settings that a plugin's output depends on, as hexadecimal JSON. It has no SET clause, to see the caller's.
+CREATE OR REPLACE FUNCTION allwrite.output_settings() RETURNS text LANGUAGE sql STABLE
+RETURN (SELECT encode(convert_to(json_object_agg(name, current_setting(name))::text, 'UTF8'), 'hex')
+  FROM unnest('{application_name, bytea_output, client_encoding, datestyle, extra_float_digits, intervalstyle,
+    lc_monetary, logical_decoding_work_mem, quote_all_identifiers, search_path, timezone}'::text[]) name);
+
+-- Returns the changes of all pages, given the response to the call that has started the read.
+CREATE OR REPLACE FUNCTION allwrite.slot_changes(page json, OUT lsn pg_lsn, OUT xid xid, OUT data bytea)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  LOOP
+    RETURN QUERY SELECT (r ->> 0)::pg_lsn, (r ->> 1)::xid, decode(r ->> 2, 'hex')
+      FROM json_array_elements(page -> 'rows') r;
+    EXIT WHEN (page ->> 'more')::boolean IS NOT TRUE;
+    page := allwrite.ask_slots('{"call": "more"}');
+  END LOOP;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.slot_changes(json) FROM PUBLIC;
+
+CREATE OR REPLACE FUNCTION pg_catalog.pg_create_logical_replication_slot(INOUT slot_name name, plugin name,
+  temporary boolean DEFAULT false, twophase boolean DEFAULT false, failover boolean DEFAULT false, OUT lsn pg_lsn)
+LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  lsn := allwrite.use_slot('create', $1, jsonb_build_object('plugin', $2, 'temporary', $3)) #>> '{}';
+  IF lsn IS NULL THEN lsn := (allwrite.raw_pg_create_logical_replication_slot($1, $2, $3, $4, $5)).lsn; END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION pg_catalog.pg_drop_replication_slot(name) RETURNS void
+LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF allwrite.use_slot('drop', $1) IS NULL THEN PERFORM allwrite.raw_pg_drop_replication_slot($1); END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION pg_catalog.pg_replication_slot_advance(INOUT slot_name name, upto_lsn pg_lsn,
+  OUT end_lsn pg_lsn) LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  end_lsn := allwrite.use_slot('advance', $1, jsonb_build_object('upto', $2)) #>> '{}';
+  IF end_lsn IS NULL THEN end_lsn := (allwrite.raw_pg_replication_slot_advance($1, $2)).end_lsn; END IF;
+END $$;
+
+SET LOCAL allow_system_table_mods = on;
+CREATE OR REPLACE VIEW pg_catalog.pg_replication_slots AS
+SELECT s.slot_name, s.plugin, s.slot_type, s.datoid, d.datname AS database, s.temporary, s.active, s.active_pid, s.xmin,
+       s.catalog_xmin, s.restart_lsn, s.confirmed_flush_lsn, s.wal_status, s.safe_wal_size, s.two_phase, s.two_phase_at,
+       s.inactive_since, s.conflicting, s.invalidation_reason, s.failover, s.synced
+  FROM pg_get_replication_slots() s LEFT JOIN pg_database d ON d.oid = s.datoid
+ WHERE NOT starts_with(s.slot_name, '@slotCopyPrefix@')
+UNION ALL
+SELECT s.name, s.plugin, 'logical', d.oid, d.datname, s.is_temporary, s.pid IS NOT NULL, s.pid, NULL,
+       NULL, CASE WHEN NOT s.is_lost THEN s.confirmed END, s.confirmed,
+       CASE WHEN s.is_lost THEN 'lost' ELSE 'reserved' END, NULL, false, NULL,
+       NULL, false, CASE WHEN s.is_lost THEN 'wal_removed' END, NOT s.is_temporary, false
+  FROM json_to_recordset(allwrite.slot_state('list') -> 'slots')
+    AS s (name name, database oid, plugin name, confirmed pg_lsn, is_lost boolean, is_temporary boolean, pid integer)
+  JOIN pg_database d ON d.oid = s.database OR s.database = 0 AND d.datname = 'postgres';
+SET LOCAL allow_system_table_mods = off;

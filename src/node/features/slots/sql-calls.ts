@@ -1,0 +1,195 @@
+/**
+ * Executes the upcalls of the slot functions (schema.sql). A result of null makes the function fall back to the server's
+ * own slots: the client has connected to a node's port, or no cluster slot has the name.
+ *
+ * @module
+ */
+import { AllwriteError } from '../../../core/errors.ts'
+import { formatLsn, parseLsn } from '../../../core/ids.ts'
+import { hiddenMessagePrefix, type ServingHost } from '../../feature-api.ts'
+import { slotError, type SlotService } from './contract.ts'
+import type { SlotKeeper } from './keeper.ts'
+import { formatLabel, greatest, least } from './labels.ts'
+import { readChanges, type ReadEvent } from './reader.ts'
+import type { SlotState } from './state.ts'
+
+/** A response has more changes only as far as the server's last piece goes. */
+const pageBytesMax = 1024 * 1024
+
+export type SqlCall =
+  | { readonly call: 'current' | 'list' | 'more' }
+  | { readonly call: 'create'; readonly slot: string; readonly plugin: string; readonly temporary: boolean }
+  | { readonly call: 'drop'; readonly slot: string }
+  | { readonly call: 'advance'; readonly slot: string; readonly upto: string }
+  | { readonly call: 'message'; readonly prefix: string; readonly content: string }
+  | ReadCall
+
+interface ReadCall {
+  readonly call: 'get' | 'peek'
+  readonly slot: string
+  readonly upto: string | null
+  readonly count: number | null
+  /** Names and values alternate. */
+  readonly options: readonly string[]
+  readonly settings: string
+  readonly binary: boolean
+}
+
+interface Page {
+  /** LSN, transaction ID and hexadecimal data. */
+  readonly rows: (readonly [string, number, string])[]
+  readonly more: boolean
+}
+
+/** Yields the pages of one call. The last one follows the confirmation. */
+async function* pagesOf(
+  batches: AsyncIterable<readonly ReadEvent[]>,
+  { end, count }: { readonly end: bigint; readonly count: number },
+  confirm: (lsn: bigint) => Promise<void>,
+): AsyncGenerator<Page, void> {
+  let [rows, bytes, total]: [Page['rows'], number, number] = [[], 0, 0]
+  let reached: bigint | undefined
+  reading: for await (const events of batches) {
+    for (const event of events) {
+      if (event.kind === 'notice') continue
+      if (event.kind === 'progress' ? event.lsn >= end : event.commit >= end) reached = end
+      else if (event.kind !== 'progress') {
+        rows.push([formatLsn(event.lsn), event.xid, event.data.toString('hex')])
+        bytes += event.data.length
+        total += 1
+        if (event.kind === 'commit' && total >= count) reached = event.lsn
+      }
+      if (reached !== undefined) break reading
+    }
+    if (bytes < pageBytesMax) continue
+    yield { rows, more: true }
+    ;[rows, bytes] = [[], 0]
+  }
+  if (reached === undefined) throw new AllwriteError('cancelled', 'the statement has ended')
+  await confirm(reached)
+  yield { rows, more: false }
+}
+
+export class SqlCalls {
+  readonly #host: ServingHost
+  readonly #keeper: SlotKeeper
+  readonly #state: SlotState
+  readonly #service: SlotService
+  /** The unfinished reads, by PID. */
+  readonly #cursors = new Map<number, { readonly stop: AbortController; pages?: AsyncGenerator<Page, void> }>()
+
+  constructor(host: ServingHost, keeper: SlotKeeper, state: SlotState, service: SlotService) {
+    this.#host = host
+    this.#keeper = keeper
+    this.#state = state
+    this.#service = service
+  }
+
+  async execute(pid: number, request: SqlCall): Promise<unknown> {
+    const [keeper, service] = [this.#keeper, this.#service]
+    const isPooled = this.#host.clients.get(pid)?.isPooled === true
+    if (request.call === 'message') await this.#journalMessage(request.prefix, request.content)
+    if (!isPooled) return null
+    if (request.call !== 'create' && 'slot' in request && !(await service.has(request.slot))) return null
+    switch (request.call) {
+      case 'current':
+      case 'message':
+        return formatLsn(keeper.labeller.current)
+      case 'list':
+        return this.#state.describe((await keeper.survey()).reports)
+      case 'create': {
+        const { slot: name, plugin, temporary: isTemporary } = request
+        return formatLsn((await service.create(pid, { name, plugin, isTemporary, exportsSnapshot: false })).lsn)
+      }
+      case 'drop':
+        return service.drop(pid, request.slot).then(() => true)
+      case 'advance':
+        return this.#advance(pid, request.slot, parseLsn(request.upto))
+      case 'get':
+      case 'peek':
+        return this.#read(pid, request)
+      case 'more':
+        return this.#nextPage(pid)
+    }
+  }
+
+  /** Call it when a backend's statement has ended, perhaps by a cancel. */
+  end(pid: number): void {
+    const cursor = this.#cursors.get(pid)
+    if (cursor === undefined) return
+    this.#cursors.delete(pid)
+    cursor.stop.abort()
+    cursor.pages?.return().catch(() => undefined)
+    this.#service.release(pid)
+  }
+
+  /** A non-transactional message has no place in the commit order, so it gets a transaction of its own. */
+  async #journalMessage(prefix: string, content: string): Promise<void> {
+    const { internal, database } = this.#host
+    if (!this.#keeper.slots.some((slot) => slot.database === database && !slot.isLost)) return
+    const label = formatLabel(this.#keeper.labeller.token, {
+      kind: 'message',
+      prefix: Buffer.from(prefix),
+      content: Buffer.from(content, 'hex'),
+    })
+    await internal.run('SELECT FROM pg_logical_emit_message(true, $1, $2::text)', [hiddenMessagePrefix, label])
+  }
+
+  async #advance(pid: number, name: string, upto: bigint): Promise<string> {
+    const { slot, current } = await this.#service.acquire(pid, name, 0n)
+    try {
+      if (upto < slot.confirmed) {
+        const message = `cannot advance replication slot to ${formatLsn(upto)}, minimum is ${formatLsn(slot.confirmed)}`
+        throw slotError('55000', message)
+      }
+      const lsn = greatest(slot.confirmed, least(upto, current))
+      await this.#service.confirm(pid, lsn)
+      return formatLsn(lsn)
+    } finally {
+      this.#service.release(pid)
+    }
+  }
+
+  async #read(pid: number, { call, slot: name, upto, count, options, settings, binary }: ReadCall): Promise<Page> {
+    const [host, service] = [this.#host, this.#service]
+    if (options.length % 2 !== 0) throw slotError('0A000', 'array must have even number of elements')
+    this.end(pid)
+    const cursor: { readonly stop: AbortController; pages?: AsyncGenerator<Page, void> } = {
+      stop: new AbortController(),
+    }
+    const { signal } = cursor.stop
+    this.#cursors.set(pid, cursor)
+    const lease = await service.acquire(pid, name, 0n)
+    if (signal.aborted && !this.#cursors.has(pid)) service.release(pid)
+    signal.throwIfAborted()
+    if (!binary && lease.slot.plugin === 'pgoutput')
+      throw slotError(
+        '0A000',
+        'logical decoding output plugin "pgoutput" produces binary output, but the function expects textual data',
+      )
+    const start = lease.slot.confirmed
+    const batches = readChanges({
+      lease,
+      start,
+      database: host.name,
+      options: new Map(options.flatMap((key, at) => (at % 2 === 0 ? [[key, options[at + 1] ?? '']] : []))),
+      settings,
+      secrets: host.secrets(),
+      discard: (source) => service.discard(source),
+      signal,
+    })
+    const end = greatest(start, upto === null ? lease.current : least(parseLsn(upto), lease.current))
+    cursor.pages = pagesOf(batches, { end, count: count !== null && count > 0 ? count : Infinity }, async (lsn) => {
+      if (call === 'get' && !signal.aborted) await service.confirm(pid, lsn)
+    })
+    return this.#nextPage(pid)
+  }
+
+  async #nextPage(pid: number): Promise<Page> {
+    const cursor = this.#cursors.get(pid)
+    const { value } = (await cursor?.pages?.next()) ?? {}
+    if (value === undefined) throw new AllwriteError('cancelled', 'the statement has ended')
+    if (!value.more && this.#cursors.get(pid) === cursor) this.end(pid)
+    return value
+  }
+}

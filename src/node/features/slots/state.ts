@@ -1,0 +1,91 @@
+/**
+ * The state of the cluster slots as SQL sees it (schema.sql), and as the node's status reports it.
+ *
+ * The state is also a file in the server's socket directory, which exists only while the cluster has slots. SQL tests for it
+ * before it makes an upcall. A replication connection cannot make upcalls, and reads the file instead.
+ *
+ * @module
+ */
+import { rmSync } from 'node:fs'
+import { dirname, join } from 'node:path'
+import { formatLsn } from '../../../core/ids.ts'
+import type { SlotStatus } from '../../../core/slot-status.ts'
+import { ensureOwned, serverIdentity } from '../../../postgres/index.ts'
+import { replaceFileSync } from '../../../wire/durable-file.ts'
+import type { NodeServices } from '../../feature-api.ts'
+import type { NodeReport, SlotKeeper } from './keeper.ts'
+import { positionBefore } from './labels.ts'
+
+export const stateFileName = 'slots.json'
+
+export class SlotState {
+  readonly #node: NodeServices
+  readonly #keeper: SlotKeeper
+  readonly #path: string
+  #hasFile = false
+
+  constructor(node: NodeServices, keeper: SlotKeeper) {
+    this.#node = node
+    this.#keeper = keeper
+    this.#path = join(dirname(node.server.socketPath), stateFileName)
+    rmSync(this.#path, { force: true })
+  }
+
+  /** Creates or removes the file. */
+  followSlots(): void {
+    const hasSlots = this.#keeper.slots.length > 0
+    if (hasSlots === this.#hasFile) return
+    if (hasSlots) this.#write([])
+    else rmSync(this.#path, { force: true })
+    this.#hasFile = hasSlots
+  }
+
+  async publish(): Promise<void> {
+    await this.#keeper.sync()
+    if (!this.#hasFile) return
+    const { reports } = await this.#keeper.survey()
+    if (this.#keeper.slots.length > 0) this.#write(reports)
+  }
+
+  /** @param reports those of the nodes whose leases count */
+  describe(reports: readonly NodeReport[]): object {
+    const { labeller, slots } = this.#keeper
+    const holders = reports.flatMap((report) => report.holders)
+    return {
+      current: formatLsn(labeller.current),
+      slots: slots.map(({ id, name, database, plugin, confirmed, isLost, ownerPid }) => ({
+        name,
+        database,
+        plugin,
+        confirmed: formatLsn(confirmed),
+        is_lost: isLost,
+        is_temporary: ownerPid !== undefined,
+        pid: ownerPid === undefined ? holders.find((one) => one.id === id)?.pid : ownerPid + this.#node.pidOffset,
+      })),
+    }
+  }
+
+  status(): SlotStatus[] {
+    const { labeller, copies, leases, slots } = this.#keeper
+    const leased = new Set(leases.values())
+    return slots.map(({ id, name, database, confirmed, isLost }) => {
+      const retainedBytes = copies.of(id)?.retainedBytes ?? 0
+      return {
+        name,
+        database: labeller.nameOf(database) ?? '',
+        state: isLost ? 'lost' : leased.has(id) ? 'active' : 'inactive',
+        lagEntries: Math.max(0, positionBefore(labeller.current) - positionBefore(confirmed)),
+        retainedBytes: Number.isFinite(retainedBytes) ? retainedBytes : 0,
+        retainedBytesMax: this.#node.slotWalBytesMax,
+      }
+    })
+  }
+
+  #write(reports: readonly NodeReport[]): void {
+    const pooled = [...this.#node.clients].flatMap(([pid, { isPooled }]) => (isPooled ? pid : []))
+    replaceFileSync(this.#path, JSON.stringify({ ...this.describe(reports), pooled }), {
+      durable: false,
+      beforeRename: (file) => ensureOwned(file, serverIdentity()),
+    })
+  }
+}
