@@ -4,7 +4,6 @@
  * @module
  */
 import { join } from 'node:path'
-import { exitCodes } from '../control/cli/errors.ts'
 import { runCli } from '../control/cli/program.ts'
 import { readJson } from '../control/json.ts'
 import type { Programs } from '../control/supervisor/programs.ts'
@@ -30,5 +29,6 @@ const programs: Programs = {
 // The reader may close the pipe early. That must neither print a stack trace nor stop a cluster.
 for (const stream of [process.stdout, process.stderr]) stream.on('error', () => undefined)
 process.exitCode = await runCli(process.argv, programs)
-// A failed or cancelled command has cleaned up. A request that it has abandoned, such as one to S3, must not delay its exit.
-if (process.exitCode === exitCodes.failed) setTimeout(() => process.exit(), exitWithinMs).unref()
+// The command has cleaned up. Once its output is written, a request that it has abandoned, such as one to S3 or to a machine that is
+// cut off, must not delay its exit.
+process.stdout.write('', () => process.stderr.write('', () => setTimeout(() => process.exit(), exitWithinMs).unref()))

@@ -5,6 +5,8 @@ import { mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'n
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { fileURLToPath } from 'node:url'
+import { promisify } from 'node:util'
 import { Command } from 'commander'
 import type { AllwriteError } from '../../core/errors.ts'
 import { runtimeDir } from '../../postgres/index.ts'
@@ -39,6 +41,13 @@ function runAll(lines: readonly (readonly string[])[], env: Record<string, strin
 }
 
 const run = (words: readonly string[], env?: Record<string, string>): Promise<Ended> => runAll([words], env)
+
+test('a connection that a successful command has abandoned does not delay its exit', async () => {
+  const bin = fileURLToPath(new URL('../../../bin/allwrite', import.meta.url))
+  const abandoned = `data:text/javascript,import { createServer } from 'node:net'; createServer().listen(0, '127.0.0.1')`
+  const ran = await promisify(execFile)(process.execPath, ['--import', abandoned, bin, 'version'], { timeout: 60_000 })
+  match(ran.stdout, /^\d+\.\d+\.\d+\n$/)
+})
 
 test('docs/reference.md lists every command and option, and each option of "up" has an environment variable', async () => {
   const reference = readFileSync(new URL('../../../docs/reference.md', import.meta.url), 'utf8')

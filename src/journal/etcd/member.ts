@@ -11,6 +11,8 @@
 import { readFileSync } from 'node:fs'
 import { connect, constants } from 'node:http2'
 import type { ClientHttp2Session, ClientHttp2Stream, IncomingHttpHeaders } from 'node:http2'
+import { connect as connectTcp, isIP, type Socket } from 'node:net'
+import { connect as connectTls } from 'node:tls'
 import type { EtcdAddress } from './address.ts'
 import { hungMsMax } from '../../liveness/silence.ts'
 import { afterSilence } from '../../liveness/timers.ts'
@@ -76,6 +78,8 @@ export class Member {
   readonly name: string
   readonly tls: EtcdAddress['tls']
   #session: ClientHttp2Session | undefined
+  /** The current connection, and those that the member is closing gracefully. */
+  readonly #sockets = new Map<ClientHttp2Session, Socket>()
   /** The ID of the connection's newest stream. */
   #streamId = 0
 
@@ -161,12 +165,18 @@ export class Member {
   probe(): void {
     const session = this.#session
     if (session === undefined || session.destroyed || session.connecting) return
-    const timer = afterSilence(hungMsMax, () => session.destroy())
+    const timer = afterSilence(hungMsMax, () => this.#destroy(session))
     session.ping(() => timer[Symbol.dispose]())
   }
 
   disconnect(): void {
-    this.#session?.destroy()
+    for (const session of this.#sockets.keys()) this.#destroy(session)
+  }
+
+  /** A destroyed session only ends its socket. If the member is unreachable, that socket would stay open for minutes. */
+  #destroy(session: ClientHttp2Session): void {
+    session.destroy()
+    this.#sockets.get(session)?.destroy()
   }
 
   #open(method: string): ClientHttp2Stream {
@@ -186,23 +196,36 @@ export class Member {
 
   #connected(): ClientHttp2Session {
     if (this.#session !== undefined && !this.#session.closed && !this.#session.destroyed) return this.#session
-    const { tls } = this
-    const session = connect(`${tls === undefined ? 'http' : 'https'}://${this.name}`, {
+    const url = new URL(`${this.tls === undefined ? 'http' : 'https'}://${this.name}`)
+    const socket = openSocket(url, this.tls)
+    const session = connect(url, {
       settings: { initialWindowSize: windowBytes, enablePush: false },
-      ...(tls === undefined ? {} : readTlsFiles(tls)),
+      createConnection: () => socket,
     })
+    this.#sockets.set(session, socket)
     // Each open request receives the error too.
     session.on('error', () => {})
     session.on('connect', () => {
       // The event also fires for a session that was destroyed in the meantime.
       if (!session.destroyed) session.setLocalWindowSize(2 * windowBytes)
     })
-    const timer = afterSilence(reachMsMax, () => session.destroy())
-    session.socket.once('connect', () => timer[Symbol.dispose]())
-    session.once('close', () => timer[Symbol.dispose]())
+    const timer = afterSilence(reachMsMax, () => this.#destroy(session))
+    socket.once('connect', () => timer[Symbol.dispose]())
+    socket.once('close', () => {
+      timer[Symbol.dispose]()
+      this.#sockets.delete(session)
+    })
     this.#session = session
     return session
   }
+}
+
+const openSocket = ({ hostname, port }: URL, tls: EtcdAddress['tls']): Socket => {
+  const host = hostname.replace(/^\[(.*)\]$/, '$1')
+  // A URL omits the default port of its scheme.
+  if (tls === undefined) return connectTcp({ host, port: Number(port || 80) })
+  const name = isIP(host) === 0 && { servername: host }
+  return connectTls({ host, port: Number(port || 443), ALPNProtocols: ['h2'], ...name, ...readTlsFiles(tls) })
 }
 
 /** Reads the TLS files. They are reread for each connection, because certificates are renewed. */
