@@ -39,6 +39,8 @@ export interface Bootstrap {
 const entriesKept = '1000'
 const quotaBytes = 4 * 1024 ** 3
 const heartbeatMsMin = 50
+/** A member starts an election after between once and twice this many missed heartbeats. Commits wait that long if the leader is lost. */
+const electionHeartbeats = 8
 
 /** Formats an address as `HOST:PORT`. */
 export const formatHostPort = (host: string, port: number): string => `${isIPv6(host) ? `[${host}]` : host}:${port}`
@@ -65,13 +67,20 @@ export const buildEtcdArguments = (settings: MemberSettings, data: string): read
     'peer-client-cert-auth': true,
     ...(crlFile !== undefined && { 'client-crl-file': crlFile, 'peer-crl-file': crlFile }),
     'heartbeat-interval': heartbeatMs,
-    'election-timeout': heartbeatMs * 10,
+    'election-timeout': heartbeatMs * electionHeartbeats,
     'quota-backend-bytes': quotaBytes,
     'auto-compaction-retention': 0,
     logger: 'zap',
     'log-outputs': 'stderr',
   }
   return Object.entries(flags).map(([flag, value]) => `--${flag}=${value}`)
+}
+
+/** Returns true if a running member needs no restart. A new election timeout can wait for its next start, because members may differ in it. */
+export const isSameMember = (running: readonly string[], wanted: readonly string[]): boolean => {
+  const textOf = (words: readonly string[]) =>
+    words.filter((word) => !word.startsWith('--election-timeout=')).join('\0')
+  return textOf(running) === textOf(wanted)
 }
 
 /** @param version the version of the etcd program */

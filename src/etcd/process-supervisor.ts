@@ -8,6 +8,7 @@ import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { AllwriteError } from '../core/errors.ts'
 import { isRunning, processCommand, type FoundProcess } from '../postgres/index.ts'
+import { isSameMember } from './command-line.ts'
 import { LogFile } from './log-file.ts'
 import { stopEtcdProcess, findEtcdProcess, launchEtcd } from './process.ts'
 import { findLogWarnings, diagnoseExit } from './log-diagnosis.ts'
@@ -87,7 +88,7 @@ export class ProcessSupervisor {
     this.#pauseMs = pauseMs.first
     this.#log.skip()
     this.#process = findEtcdProcess(data)
-    if (this.#process !== undefined && processCommand(this.#process.pid).join('\0') !== [bin, ...args].join('\0')) {
+    if (this.#process !== undefined && !isSameMember(processCommand(this.#process.pid), [bin, ...args])) {
       await stopEtcdProcess(this.#process)
       this.#process = undefined
     }

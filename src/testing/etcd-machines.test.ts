@@ -6,11 +6,14 @@ import { position } from '../core/ids.ts'
 import { appendId, journalCompliance, payloadOf, readAll, assertRejectsWith } from '../journal/testing/compliance.ts'
 import type { Journal } from '../journal/contract.ts'
 import { removeMachine } from '../journal/etcd/claim.ts'
+import { EtcdLog } from '../journal/etcd/log.ts'
+import { Member } from '../journal/etcd/member.ts'
 import { needsEtcd, startEtcd } from './etcd.ts'
 import type { TestEtcd } from './etcd.ts'
-import { openMachine } from './etcd-machine.ts'
+import { appendDuringFault, openMachine } from './etcd-machine.ts'
 import type { Machine } from './etcd-machine.ts'
 import { assertSameEntries, journalProcess, startAppends } from './etcd-process.ts'
+import { signal } from './processes.ts'
 import { until } from './wait.ts'
 
 const skip = needsEtcd
@@ -150,3 +153,22 @@ describe('several machines with one journal in etcd', { skip }, () => {
     await assert.rejects(first.start(inEtcd), /this etcd does not hold the journal of this cluster/)
   })
 })
+
+test(
+  'if the leader vanishes, appends continue without waiting for a heartbeat',
+  { skip, timeout: 120_000 },
+  async (context) => {
+    await using three = await startEtcd()
+    await using machine = await openMachine(three)
+    // Either of these would end the watch on the old leader too, but seconds later.
+    context.mock.method(Member.prototype, 'probe', () => undefined)
+    const held = Promise.withResolvers<never>()
+    using _ = { [Symbol.dispose]: () => held.reject(new Error('the test is over')) }
+    const sendHeartbeat = context.mock.method(EtcdLog.prototype, 'sendHeartbeat', () => held.promise)
+    await until('the heartbeats have stopped', () => sendHeartbeat.mock.callCount() > 0)
+    const leader = await three.leader()
+    signal(three.pids[leader]!, 'SIGSTOP')
+    await appendDuringFault(machine, async () => undefined)
+    await three.kill(leader)
+  },
+)

@@ -7,8 +7,8 @@
  *    answered, and the caller must make that safe.
  * 2. A member that did not respond is tried last for {@link awayMs}. Otherwise a partitioned machine would delay every
  *    request by the first timeout.
- * 3. A pending request is sent to a new leader immediately, because requests from before an election are often lost
- *    with the old leader.
+ * 3. While a request is overdue, the client polls for a new leader. All overdue requests are sent to that leader
+ *    immediately, because requests from before an election are often lost with the old leader.
  * 4. An out-of-space error is thrown only if no earlier attempt can still be executed. A request rejected in this way
  *    was not executed and never will be.
  * 5. A response may show a write that is not on disk yet. Callers pass it to {@link Members.durability} before they act
@@ -18,9 +18,8 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import { setMaxListeners } from 'node:events'
-import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
-import { timeLimit } from '../cancel.ts'
+import { pause, timeLimit } from '../cancel.ts'
 import type { EtcdAddress } from './address.ts'
 import { Durability } from './durability.ts'
 import { EtcdError, Member } from './member.ts'
@@ -41,8 +40,11 @@ const nextMsMax = 3_200
 const awayMs = 5_000
 /** The delay before the next round if all members refuse the connection, in ms. */
 const pauseMs = 50
-/** The polling interval for a new leader, in ms. An election takes several times as long. */
-const pollEveryMs = 200
+/** A request is overdue after this many ms. */
+const overdueMs = 100
+/** The polling interval for a new leader during the time that an election takes, and after it, in ms. */
+const pollEveryMs = { eager: 40, later: 200 } as const
+const electionMsMax = 1_500
 
 /** How long to wait for etcd's first response, in ms. */
 const connectMs = 10_000
@@ -61,6 +63,13 @@ export class Members {
   #members: readonly Member[]
   readonly #awayUntilMs = new Map<Member, number>()
   #leader: Member | undefined
+  /** For each overdue request, the function that sends it to a new leader. */
+  readonly #overdue = new Set<(leader: Member) => void>()
+  /** The members that are being polled for leadership. */
+  readonly #polled = new Set<Member>()
+  /** Called when another member is found to be the leader. */
+  onNewLeader: (() => void) | undefined
+  readonly #closing = new AbortController()
   /** The most recent error from a member that did not respond. It is reported if the start times out. */
   trouble = ''
   readonly durability: Durability = new Durability(async (signal) =>
@@ -132,34 +141,42 @@ export class Members {
 
   /** Records the leader, and tries it first even if it did not respond during the election. */
   #lead(member: Member): void {
+    const isNew = member !== this.#leader
     this.#leader = member
     this.#awayUntilMs.delete(member)
+    if (!isNew) return
+    for (const resend of this.#overdue) resend(member)
+    this.onNewLeader?.()
   }
 
-  /** Resolves with the leader once it is a member other than `before`, or with undefined if the signal aborts first. */
-  async #newLeader(before: Member | undefined, signal: AbortSignal): Promise<Member | undefined> {
-    const leads = (member: Member): Promise<boolean> =>
-      this.#statusOf(member, signal).then(
-        (status) => status?.leads === true,
-        () => false,
-      )
-    const others = this.#members.filter((member) => member !== before)
-    while (!signal.aborted) {
-      const answers = await Promise.all(others.map(leads))
-      const leader = others[answers.indexOf(true)]
-      if (leader !== undefined) {
-        this.#lead(leader)
-        return leader
+  /** Polls each member other than the known leader, for as long as a request is overdue. One that hangs does not delay the others. */
+  #searchLeader(): void {
+    const { signal } = this.#closing
+    const eagerUntilMs = performance.now() + electionMsMax
+    const poll = async (member: Member): Promise<void> => {
+      this.#polled.add(member)
+      while (!signal.aborted && member !== this.#leader && this.#members.includes(member)) {
+        // One more poll follows the last response, which may have come from a new leader by way of a follower.
+        const isLast = this.#overdue.size === 0
+        const status = await this.#statusOf(member, signal).catch(() => undefined)
+        if (status?.leads === true) this.#lead(member)
+        else if (isLast) break
+        else await pause(performance.now() < eagerUntilMs ? pollEveryMs.eager : pollEveryMs.later, signal)
       }
-      await delay(pollEveryMs)
+      this.#polled.delete(member)
     }
-    return undefined
+    for (const member of this.#members) if (!this.#polled.has(member)) void poll(member)
   }
 
   /** Marks a member as unresponsive, so that it is tried last. */
   deprioritize(member: Member, trouble: string): void {
     this.#awayUntilMs.set(member, performance.now() + awayMs)
     this.trouble = trouble
+  }
+
+  #onTimeout(member: Member): void {
+    this.deprioritize(member, `${member.name} is not responding`)
+    member.probe()
   }
 
   /**
@@ -175,41 +192,40 @@ export class Members {
       /** True if an attempt ended without a response, so that it may have been executed. */
       let isInDoubt = isRepeat
       let timer: NodeJS.Timeout | undefined
-      let isLooking = false
       let isOver = false
+      const firstLeader = this.#leader
       const finish = (settle: () => void): void => {
         isOver = true
         clearTimeout(timer)
         signal.removeEventListener('abort', cancel)
+        this.#overdue.delete(resend)
         settle()
-        if (inFlight > 0 || isLooking) others.abort()
+        if (inFlight > 0) others.abort()
       }
       const cancel = (): void =>
         finish(() => reject(new AllwriteError('cancelled', 'the call was cancelled', { cause: signal.reason })))
-      const askNext = (): void => {
+      const askNext = (timedOut?: Member): void => {
+        if (timedOut !== undefined) this.#onTimeout(timedOut)
         round = round.filter((member) => this.#members.includes(member))
         if (round.length === 0) round = this.inPreferenceOrder()
         const [member, ...rest] = round
         if (member === undefined) return
         round = rest
         clearTimeout(timer)
-        timer = setTimeout(() => {
-          this.deprioritize(member, `${member.name} is not responding`)
-          // Without a quorum, many attempts are pending at once. All of them end with the request.
-          setMaxListeners(0, others.signal)
-          member.probe()
-          void askNewLeader()
-          askNext()
-        }, waitMs)
+        timer = setTimeout(onOverdue, overdueMs, member, waitMs - overdueMs)
         if (rest.length === 0) waitMs = Math.min(waitMs * 2, nextMsMax)
         send(member, rest.length === 0 ? pauseMs : 0)
       }
-      const askNewLeader = async (): Promise<void> => {
-        if (isLooking) return
-        isLooking = true
-        const leader = await this.#newLeader(this.#leader, others.signal)
-        if (leader !== undefined && !isOver) send(leader, pauseMs)
+      const onOverdue = (member: Member, leftMs: number): void => {
+        // Without a quorum, many attempts are pending at once. All of them end with the request.
+        setMaxListeners(0, others.signal)
+        timer = setTimeout(askNext, leftMs, member)
+        // The leader may have changed since the request was sent.
+        if (!this.#overdue.has(resend) && this.#leader !== firstLeader && this.#leader) resend(this.#leader)
+        this.#overdue.add(resend)
+        this.#searchLeader()
       }
+      const resend = (leader: Member): void => send(leader, pauseMs)
       const send = (member: Member, againMs: number): void => {
         inFlight++
         member.request(method, request, others.signal).then(
@@ -239,6 +255,7 @@ export class Members {
   }
 
   close(): void {
+    this.#closing.abort()
     for (const member of this.#members) member.disconnect()
   }
 }

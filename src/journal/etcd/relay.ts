@@ -31,7 +31,6 @@ import type { Item } from './batch.ts'
 import type { ClaimResult } from './claim.ts'
 import { EtcdLog, etcdFullError, partBytes } from './log.ts'
 import { MachineHeartbeats } from './heartbeats.ts'
-import type { Member } from './member.ts'
 import type { Members } from './members.ts'
 import { writeLocalState } from './local-state.ts'
 import type { LocalState } from './local-state.ts'
@@ -117,6 +116,8 @@ export class Relay implements Appender, AsyncDisposable {
     const { place } = claim.memory
     this.#place = { ...place, position: Math.max(place.position, claim.beginning.position) }
     this.#etcd = new EtcdLog(options.members, options.machine, claim.revision, this.#closing.signal)
+    // The old leader may have vanished silently, along with the watch.
+    options.members.onNewLeader = () => this.#etcd.restartWatch()
     this.#machines = new MachineHeartbeats(options.machine)
     this.#troubles = new EtcdProblems(options.log, options.onTrouble)
     this.#space = new SpaceMonitor(this.#troubles, options.keptBytesMax)
@@ -309,15 +310,11 @@ export class Relay implements Appender, AsyncDisposable {
 
   async #beat(): Promise<void> {
     const { signal } = this.#closing
-    let led: Member | undefined
     for (let before = 0; ; await delay(beatMs, undefined, { signal })) {
       const { end, alive } = await this.#reported(this.#etcd.sendHeartbeat(this.#memory.place))
       const leader = await this.#options.members.findLeader(signal)
-      const leading = leader?.member ?? led
-      // Restart the watch if it still lacks versions from one heartbeat ago. Also restart it after a leader
-      // change, because the old leader may have vanished silently, along with the watch.
-      if (this.#place.version < before || leading !== led) this.#etcd.restartWatch()
-      led = leading
+      // Restart the watch if it still lacks versions from one heartbeat ago.
+      if (this.#place.version < before) this.#etcd.restartWatch()
       before = end.version
       if (end.version === this.#place.version) this.#place = { ...this.#place, ...end }
       const isMuch = leader !== undefined && (await this.#space.isMuch(leader, signal))
