@@ -54,6 +54,8 @@ const nameBytesMax = 64
 const openWithinMs = 10_000
 /** The maximum number of unauthenticated streams, so that they cannot crowd out members. */
 const guestsMax = 16
+/** If the queue of connections is full, the kernel ignores handshakes, and the other machines take this one for lost. */
+const backlog = 4096
 
 /** @throws AllwriteError configuration if it cannot listen on the address */
 export const serveLink = async (options: LinkOptions): Promise<Link> => {
@@ -110,7 +112,7 @@ export const serveLink = async (options: LinkOptions): Promise<Link> => {
       const details = { detail: cause.message, hint: 'Choose another address with --listen.', cause }
       reject(new AllwriteError('configuration', `could not listen on ${host}:${port} for other machines`, details))
     })
-    server.listen({ host, port }, resolve)
+    server.listen({ host, port, backlog }, resolve)
   })
   return {
     revoke(names) {

@@ -25,7 +25,7 @@ export interface NodeEvidence {
 }
 
 /** A node is suspect from this silence on, and for as long after it. */
-const suspectMs = 1_000
+export const suspectMs = 1_000
 /** The silence that a move needs, by the number of moves within {@link movesForgottenMs}. */
 const timeoutsMs = [silentMsMax, silentMsMax, hungMsMax, 2 * hungMsMax] as const
 const movesForgottenMs = 60_000

@@ -13,8 +13,15 @@
 
 /** After this silence, clients leave a node if another one is doing better. It exceeds a stall of 2 s plus one status interval. */
 export const silentMsMax = 2_400
-/** The same for a machine whose kernel does not respond either. No stall of a process or a disk has that effect. */
+/** The same for a machine that accepts no connection either. No stall of a process or a disk has that effect. */
 export const unreachableMsMax = 1_250
+/**
+ * If its kernel does not respond, but a majority of the machines does, clients leave a machine after an outage of this many ms
+ * (control/machines/machine-silence.ts).
+ */
+export const outageMsMin = 250
+/** The interval between a supervisor's heartbeats to the other machines, in ms. */
+export const heartbeatMs = 100
 /** After this silence, the clients that cannot continue elsewhere are disconnected too. */
 export const hungMsMax = 5_000
 

@@ -603,6 +603,7 @@ function createNodeApi(
     isServing: serving,
     topology,
     isCutOff,
+    hasNodesElsewhere: () => topology().others.length >= options.server.nodesHere,
     probes,
     onSilent,
     closing,

@@ -6,6 +6,7 @@
  * @module
  */
 import { AllwriteError } from '../../core/errors.ts'
+import { heartbeatMs } from '../../liveness/silence.ts'
 import { parseNodeName } from '../../core/ids.ts'
 import type { Fields } from '../json.ts'
 import { serveLines, type LineClient, type LineError } from './line-server.ts'
@@ -171,8 +172,12 @@ export interface ControlRequest {
   readonly successor?: Successor
 }
 
-/** One response line. Any number of progress lines, or reports for `follow`, precede the final line with `ok`. */
-export type ControlResponse = { readonly progress: string } | { readonly report: MachineReport } | ControlResult
+/** One response line. Any number of progress lines, or reports and heartbeats for `follow`, precede the final line with `ok`. */
+export type ControlResponse =
+  | { readonly progress: string }
+  | { readonly report: MachineReport }
+  | { readonly heartbeat: true }
+  | ControlResult
 
 export type ControlResult =
   | {
@@ -230,8 +235,10 @@ async function follow(controlled: ControlTarget, { send, gone }: LineClient): Pr
   const onProgress = () => send({ report: controlled.report() })
   onProgress()
   const timer = setInterval(onProgress, reportEveryMs)
+  const heartbeats = setInterval(() => send({ heartbeat: true }), heartbeatMs)
   await gone
   clearInterval(timer)
+  clearInterval(heartbeats)
 }
 
 async function run(

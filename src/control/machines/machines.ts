@@ -298,7 +298,7 @@ class ClusterMachines implements Machines {
     this.#etcd.member.revokeRemoved().catch((thrown: unknown) => {
       this.#options.onProgress(`could not write the certificate revocation list: ${AllwriteError.from(thrown).message}`)
     })
-    this.#others.update(this.regions)
+    this.#others.update(this.regions, this.version)
     this.#options.onMembers()
   }
 

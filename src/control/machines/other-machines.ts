@@ -3,11 +3,13 @@
  *
  * @module
  */
+import { clusterVersions } from '../../core/cluster-version.ts'
 import { urlsOf } from '../data-dir/cluster-dir.ts'
 import type { NodeReport } from '../supervisor/node-report.ts'
 import { socketsIn } from '../data-dir/socket-dir.ts'
 import { regionOf } from '../regions/index.ts'
 import type { OpenRegions } from '../regions/open.ts'
+import type { ClusterVersion } from '../upgrade/cluster-version.ts'
 import type { RegistryCache } from './registry-cache.ts'
 import { followMachine, type RemoteMachine } from './remote-machine.ts'
 import { holdersOf } from './registry.ts'
@@ -61,7 +63,7 @@ export class OtherMachines {
   }
 
   /** Starts and stops following machines, to match the registry. */
-  update(regions: OpenRegions): void {
+  update(regions: OpenRegions, version: Pick<ClusterVersion, 'current'>): void {
     const { cluster, runtimeDir, onChange } = this.#options
     const { machines } = this.#registry.now()
     for (const [machine, other] of this.#followed) {
@@ -83,6 +85,12 @@ export class OtherMachines {
           isFar,
           onChange,
           history: () => regions.controller.history,
+          // A distant machine answers a handshake late. A node of an earlier release would not notice so short a pause.
+          mayBeLost: () => regionOf(entry) === regions.own && version.current >= clusterVersions['0.6.0'],
+          hasMajoritySince: (ms) => {
+            const near = this.all.filter((other) => regionOf(other.entry) === regions.own)
+            return 2 * (1 + near.filter(({ heardMs }) => heardMs > ms).length) > 1 + near.length
+          },
         }),
       )
     }

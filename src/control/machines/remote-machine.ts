@@ -11,6 +11,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import { sendControlRequest } from '../ipc/control-client.ts'
 import type { ControlResponse, ControlRequest, ControlSuccess, ProgressCallback } from '../ipc/control-server.ts'
 import { handoverStateOf } from '../ipc/messages.ts'
+import { suspectMs } from '../../liveness/failure-detector.ts'
 import { hungMsMax, silentMsMax } from '../../liveness/silence.ts'
 import { wouldServe, type MachineDetails, type MachineReport, type NodeReport } from '../supervisor/node-report.ts'
 import { historyOf } from '../regions/epochs.ts'
@@ -18,12 +19,16 @@ import type { MachineStatus, NodeState, NodeStatus } from '../status.ts'
 import type { Software } from '../upgrade/releases.ts'
 import { machineName } from './credentials.ts'
 import type { MachineEntry } from './registry.ts'
-import { watchMachineSilence } from './machine-silence.ts'
+import { watchMachineSilence, type MachineSilenceOptions } from './machine-silence.ts'
 
 export interface RemoteMachine extends Disposable {
   readonly entry: MachineEntry
   /** True if the machine's supervisor has sent a report within {@link silentMsMax}. */
   readonly isLive: boolean
+  /** True if the machine has lost its power or its network (machine-silence.ts). Its nodes count as silent, even while it is live. */
+  readonly isLost: boolean
+  /** The time of its latest report or heartbeat, by `performance.now()`. */
+  readonly heardMs: number
   /** From the latest report, however old it is. */
   readonly details: MachineDetails | undefined
   /** From the latest report, however old it is. */
@@ -58,6 +63,9 @@ export interface RemoteMachineOptions {
   readonly isFar: boolean
   /** Returns the history of this machine's nodes. The nodes of a machine with another history count as down. */
   readonly history: () => string
+  /** Returns false if only the length of the machine's silence may count, and not its unanswered handshakes. */
+  readonly mayBeLost: () => boolean
+  readonly hasMajoritySince: MachineSilenceOptions['hasMajoritySince']
   /** Called when the state of one of the machine's nodes has changed. */
   readonly onChange: () => void
 }
@@ -76,17 +84,23 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
   let isOver = false
   let socket: Socket | undefined
   let openedAt = 0
+  let heardMs = -Infinity
   let shown = ''
 
   const onLine = (line: string): void => {
     // The shape is not validated, because the peer presented a cluster certificate and runs the same or a similar
     // version.
     const answer: ControlResponse = JSON.parse(line)
+    if ('heartbeat' in answer && last !== undefined) hear()
     if (!('report' in answer)) return
     software = { ...unknownSoftware, ...answer.report.software }
     // The start of this machine fails beside such a release (upgrade/releases.ts), so the rest of its report is not read.
     if (software.versionMax < oldestClusterVersion) return
     last = { report: answer.report, at: performance.now() }
+    hear()
+  }
+  const hear = (): void => {
+    heardMs = performance.now()
     silence.end()
     poll()
   }
@@ -113,24 +127,28 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
 
   const isOfOtherHistory = (): boolean => historyOf(last?.report.region?.local.epochs ?? []) !== options.history()
   const reportOf = (node: number) => (isOfOtherHistory() ? undefined : last?.report.nodes.find(({ id }) => id === node))
+  const isLost = (): boolean => silence.isLost && options.mayBeLost()
+  const isSuspect = (): boolean => silence.isSuspect && options.mayBeLost()
+  const silentMs = (): number => Math.max(silence.ms, isLost() ? silentMsMax : isSuspect() ? suspectMs : 0)
   const stateOf = (node: number): NodeState => {
     const reported = reportOf(node)
     if (reported === undefined || silence.ms >= hungMsMax) return 'down'
-    return silence.ms >= silentMsMax && wouldServe(reported.state) ? 'silent' : reported.state
+    return silentMs() >= silentMsMax && wouldServe(reported.state) ? 'silent' : reported.state
   }
   const poll = (): void => {
     const now = (last?.report.nodes ?? [])
-      .map(({ id, draining, word }) => `${id} ${stateOf(id)} ${draining} ${handoverStateOf(word)}`)
+      .map(({ id, draining, word }) => `${id} ${stateOf(id)} ${draining} ${handoverStateOf(word)} ${isSuspect()}`)
       .join()
     if (now === shown) return
     shown = now
     onChange()
   }
-  const silence = watchMachineSilence(entry, () => {
+  const onTick = (): void => {
     poll()
     // Reconnect. After a partition, the old connection would deliver its reports late, and later the longer it lasted.
     if (Math.min(performance.now() - openedAt, silence.ms) > hungMsMax) socket?.destroy()
-  })
+  }
+  const silence = watchMachineSilence(entry, { onTick, hasMajoritySince: options.hasMajoritySince })
   open()
   const request: RemoteMachine['request'] = async (sent, onProgress) => {
     const result = await sendControlRequest(socketPath, sent, onProgress)
@@ -142,6 +160,12 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     entry,
     get isLive() {
       return last !== undefined && silence.ms < silentMsMax
+    },
+    get isLost() {
+      return isLost()
+    },
+    get heardMs() {
+      return heardMs
     },
     get data() {
       if (last === undefined || !this.isLive) return undefined
@@ -175,7 +199,7 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
         id,
         name: `n${id}`,
         state,
-        silentMs: Math.max(silence.ms, reported?.silentMs ?? 0),
+        silentMs: Math.max(silentMs(), reported?.silentMs ?? 0),
         draining: reported?.draining ?? false,
         agentStatus: reported?.word ?? undefined,
         isFar,

@@ -69,6 +69,8 @@ export const reportSchema = v.object({
   isUp: v.boolean(),
   /** The number of other machines that the sender hears from. */
   livePeers: wholeNumber,
+  /** The machines that the sender has found without power or network, while it heard from a majority. */
+  lostPeers: v.optional(listOf(wholeNumber), []),
   clockMs: v.number(),
   machines: listOf(
     v.object({

@@ -18,7 +18,7 @@ import { createPauseWatch } from './pause-watch.ts'
 import { createServerWatch, type Probe, type ServerWatch } from '../server/watch.ts'
 import type { NodeProgress } from '../contract.ts'
 import type { NodeNumbers } from '../util/shared-state.ts'
-import { silentMsMax } from '../../liveness/silence.ts'
+import { outageMsMin, silentMsMax } from '../../liveness/silence.ts'
 
 /** The timeout for catching up after a pause, in ms. After it, the end of the journal is read again. */
 const catchUpMsMax = 5_000
@@ -34,6 +34,8 @@ export interface SharedNodeApiOptions {
   readonly topology: () => Topology
   /** Returns true if this machine has been unable to reach the journal for several seconds. */
   readonly isCutOff: () => boolean
+  /** Returns true if other machines have nodes, which can take over after a short outage of this one. */
+  readonly hasNodesElsewhere: () => boolean
   readonly probes: readonly Probe[]
   /** Called when the server has been silent for so long that clients may leave. */
   readonly onSilent: (() => void) | undefined
@@ -85,6 +87,13 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     onPause: (ms) =>
       reportBlockedReads({ ms: Math.round(ms) }, 'process was paused; reads are blocked until the node has caught up'),
   })
+  // Load causes pauses of this length too, so the node stays in service. Only its claimed sessions must ask for the latest position.
+  const outageWatch = createPauseWatch({
+    now: () => performance.now(),
+    catchUp: catchUpInTime,
+    isPause: (ms) => ms >= outageMsMin && options.hasNodesElsewhere(),
+    onChange: (isPaused) => void numbers.add('bypasses', isPaused ? 1 : -1),
+  })
   let giveUpSessions: DropSessions = () => undefined
   const serverWatch = createServerWatch({
     probes: options.probes,
@@ -116,6 +125,8 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     readLatest: async (signal) =>
       (options.topology().isPrimary ? undefined : await options.acknowledgedInRegion()) ?? readTail(signal),
     get paused() {
+      // A session thread may ask before the timer has run.
+      outageWatch.poll()
       return pauseWatch.paused || serverWatch.silentMs >= silentMsMax
     },
     get serving() {
@@ -135,6 +146,7 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     },
     close() {
       pauseWatch.close()
+      outageWatch.close()
       serverWatch.close()
     },
   }

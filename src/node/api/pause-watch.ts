@@ -6,11 +6,11 @@
  *
  * @module
  */
-import { unreachableMsMax } from '../../liveness/silence.ts'
+import { tickMs, unreachableMsMax } from '../../liveness/silence.ts'
 
-/** The interval of the liveness timer, in ms. */
-const tickMs = 200
-/** A gap of this many ms between timer ticks counts as a pause. Clients leave no node sooner than this. */
+/** The delay before a failed catch-up is repeated, in ms. */
+const retryMs = 200
+/** A gap of this many ms between timer ticks counts as a pause. Clients leave a node sooner only if its whole machine has stopped. */
 export const pausedMs = unreachableMsMax
 
 export interface PauseWatch {
@@ -19,6 +19,8 @@ export interface PauseWatch {
    * handled before any timer after a pause.
    */
   readonly paused: boolean
+  /** Checks for a pause now. */
+  poll(): void
   /** Marks the node's data as stale for another reason, with the same effect as a pause. */
   stale(): void
   close(): void
@@ -31,12 +33,16 @@ export interface PauseWatchOptions {
    * Resolves when this node has applied everything that was committed on any node before the call. Retried if it fails.
    */
   readonly catchUp: () => Promise<void>
+  /** Returns true if a gap of this many ms counts as a pause. By default, one of {@link pausedMs} does. */
+  readonly isPause?: (ms: number) => boolean
   /** Called when a pause is detected, with its duration in ms. */
-  readonly onPause: (ms: number) => void
+  readonly onPause?: (ms: number) => void
+  /** Called when `paused` changes. */
+  readonly onChange?: (isPaused: boolean) => void
 }
 
 export const createPauseWatch = (options: PauseWatchOptions): PauseWatch => {
-  const { now } = options
+  const { now, isPause = (ms: number) => ms >= pausedMs } = options
   let lastTick = now()
   let paused = false
   /** The number of pauses so far. A catch-up covers only those that ended before it began. */
@@ -47,8 +53,8 @@ export const createPauseWatch = (options: PauseWatchOptions): PauseWatch => {
     const at = now()
     const ms = at - lastTick
     lastTick = at
-    if (ms < pausedMs) return
-    options.onPause(ms)
+    if (!isPause(ms)) return
+    options.onPause?.(ms)
     stale()
   }
 
@@ -56,6 +62,7 @@ export const createPauseWatch = (options: PauseWatchOptions): PauseWatch => {
     pauses += 1
     if (paused) return
     paused = true
+    options.onChange?.(true)
     void catchUp()
   }
 
@@ -66,18 +73,20 @@ export const createPauseWatch = (options: PauseWatchOptions): PauseWatch => {
         await options.catchUp()
         if (covered === pauses) break
       } catch {
-        await new Promise((resolve) => setTimeout(resolve, tickMs))
+        await new Promise((resolve) => setTimeout(resolve, retryMs))
       }
     }
     paused = false
+    options.onChange?.(false)
   }
 
   const timer = setInterval(poll, tickMs)
   return {
     get paused() {
-      if (now() - lastTick >= pausedMs) poll()
+      poll()
       return paused
     },
+    poll,
     stale,
     close() {
       closed = true

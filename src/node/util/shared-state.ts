@@ -11,7 +11,7 @@ const nodeNames = [
   'applied',
   'committing',
   'visible',
-  // The position that claimed sessions must see, and the number of unanswered bypasses (api/required-position.ts).
+  // The position that claimed sessions must see, and the number of unanswered bypasses and short pauses (api/required-position.ts).
   'required',
   'bypasses',
   // Increases when the node's data may have become stale.

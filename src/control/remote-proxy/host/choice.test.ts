@@ -29,7 +29,13 @@ test('a proxy never changes to another cluster or a rival recovery, and does not
 })
 
 const candidate = (isCurrent: boolean, view: Partial<ClusterView> = {}, livePeers = 1): Candidate => ({
-  report: { isUp: true, livePeers, view: { ...emptyView, region: 'east', primaryRegion: 'east', ...view } },
+  report: {
+    machine: isCurrent ? 1 : 2,
+    lostPeers: [],
+    isUp: true,
+    livePeers,
+    view: { ...emptyView, region: 'east', primaryRegion: 'east', ...view },
+  },
   isOverdue: false,
   isCurrent,
 })
@@ -39,6 +45,22 @@ test('a proxy keeps its source unless that is late, isolated, or hears from fewe
   assert.equal(chooseSource([other, current], undefined), current)
   for (const worse of [{ ...current, isOverdue: true }, candidate(true, { isolated: true }), candidate(true, {}, 0)])
     assert.equal(chooseSource([worse, other], undefined), other)
+})
+
+const losing = (one: Candidate, machine: number): Candidate => ({
+  ...one,
+  report: { ...one.report, lostPeers: [machine] },
+})
+
+test('a proxy leaves a source that another machine has lost, before its reports are overdue', () => {
+  const [current, other] = [candidate(true, {}, 2), losing(candidate(false), 1)]
+  assert.equal(chooseSource([current, other], undefined), other)
+  assert.equal(chooseSource([current, { ...other, isOverdue: true }], undefined), current)
+})
+
+test('if two machines have lost each other, a proxy follows the third', () => {
+  const third = { ...candidate(false), report: { ...candidate(false).report, machine: 3 } }
+  assert.equal(chooseSource([losing(candidate(true), 2), losing(candidate(false), 1), third], undefined), third)
 })
 
 test('a proxy uses the primary region unless it names another', () => {

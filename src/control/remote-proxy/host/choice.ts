@@ -20,7 +20,7 @@ export function chooseLineage(current: Lineage | undefined, reported: readonly L
 }
 
 export interface Candidate {
-  readonly report: Pick<Report, 'view' | 'livePeers' | 'isUp'>
+  readonly report: Pick<Report, 'machine' | 'view' | 'livePeers' | 'lostPeers' | 'isUp'>
   readonly isOverdue: boolean
   /** True if the proxy uses this machine's view now. */
   readonly isCurrent: boolean
@@ -28,14 +28,22 @@ export interface Candidate {
 
 /**
  * Returns the best-informed machine. One that is partitioned or has just started hears from few others, and reports their nodes as failed.
+ * The last report of a machine that another one has lost is outdated, even before the next one is overdue.
  * @param region if undefined, the primary region
  */
 export function chooseSource<One extends Candidate>(
   candidates: readonly One[],
   region: string | undefined,
 ): One | undefined {
-  const rankOf = ({ report: { view, livePeers, isUp }, isOverdue, isCurrent }: Candidate): readonly number[] =>
-    [view.region === (region ?? view.primaryRegion), !isOverdue, !view.isolated, livePeers, isUp, isCurrent].map(Number)
+  const lost = new Set(candidates.flatMap(({ report, isOverdue }) => (isOverdue ? [] : report.lostPeers)))
+  const rankOf = ({
+    report: { machine, view, livePeers, isUp },
+    isOverdue,
+    isCurrent,
+  }: Candidate): readonly number[] => {
+    const isInRegion = view.region === (region ?? view.primaryRegion)
+    return [isInRegion, !isOverdue, !view.isolated, !lost.has(machine), livePeers, isUp, isCurrent].map(Number)
+  }
   const compare = (one: readonly number[], other: readonly number[]): number =>
     one.map((value, at) => value - (other[at] ?? 0)).find((difference) => difference !== 0) ?? 0
   return candidates.toSorted((one, other) => compare(rankOf(other), rankOf(one)))[0]

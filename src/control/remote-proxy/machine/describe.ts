@@ -22,6 +22,7 @@ export function reportOf(parts: LiveClusterParts, lineage: Lineage, view: Cluste
     machine: parts.cluster.file.machine ?? 0,
     isUp,
     livePeers: parts.machines.others.filter(({ isLive }) => isLive).length,
+    lostPeers: parts.machines.others.filter(({ isLost }) => isLost).map(({ entry }) => entry.machine),
     clockMs: Date.now(),
     machines: machines.map(({ machine, host, port, zone }) => {
       const nodes = members.filter((member) => member.machine === machine).map(({ node }) => node)

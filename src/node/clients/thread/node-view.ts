@@ -4,6 +4,7 @@
  * @module
  */
 import type { Position } from '../../../core/ids.ts'
+import { outageMsMin } from '../../../liveness/silence.ts'
 import type { Remote } from '../../../threads/link.ts'
 import type { NodeProgress } from '../../contract.ts'
 import type { NodeNumbers } from '../../util/shared-state.ts'
@@ -13,7 +14,7 @@ import type { Health, NodeService } from '../protocol.ts'
  * How long a report of the node's health is valid, in ms. If the main thread has not renewed it by then, sessions wait
  * for that thread. They therefore never read from a node that has stopped applying the journal (api/pause-watch.ts).
  */
-export const healthMsMax = 250
+export const healthMsMax = outageMsMin
 
 interface Report {
   readonly health: Health

@@ -84,13 +84,14 @@ export class Consistency {
     )
       this.#least = undefined
     return (
+      // This comes first, because the discovery of a pause also changes the required position.
+      core.options.nodeApi.paused ||
       this.#least !== undefined ||
       this.#flags !== 0 ||
       this.#isUnknown ||
       this.#core.consistencyTouched ||
       this.#level === 'cluster' ||
-      (this.#level === 'session' && (this.#isDirect || this.#lacksRequired)) ||
-      this.#core.options.nodeApi.paused
+      (this.#level === 'session' && (this.#isDirect || this.#lacksRequired))
     )
   }
 
