@@ -22,14 +22,14 @@ INSERT INTO history VALUES (:tid, :bid, :aid, :delta, CURRENT_TIMESTAMP);
 END;
 `
 
+const select = `\\set aid random(1, ${accounts})\nSELECT balance FROM accounts WHERE id = :aid;`
+
 /** The scripts by name. With `-C`, a client connects for each transaction. */
 export const pgbenchScripts = {
   tpcb: { script, args: ['-M', 'prepared'] },
   reconnect_tpcb: { script, args: ['-C'] },
-  reconnect_select: {
-    script: `\\set aid random(1, ${accounts})\nSELECT balance FROM accounts WHERE id = :aid;`,
-    args: ['-C'],
-  },
+  select: { script: select, args: ['-M', 'prepared'] },
+  reconnect_select: { script: select, args: ['-C'] },
   // A backend that has defined a custom setting ends with its client.
   reconnect_tenant: { script: script.replace('BEGIN;', 'BEGIN;\nSET LOCAL app.tenant = :bid;'), args: ['-C'] },
 }

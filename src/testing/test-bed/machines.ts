@@ -5,7 +5,8 @@
  * @module
  */
 import assert from 'node:assert/strict'
-import { fetchMemberStatus } from '../../etcd/index.ts'
+import { fetchMemberStatus, moveLeader } from '../../etcd/index.ts'
+import type { EtcdAddress } from '../../journal/etcd/address.ts'
 import type { Host } from './network-namespaces.ts'
 import { connectEventual } from '../cluster-client.ts'
 import { startCluster } from '../cluster.ts'
@@ -77,12 +78,22 @@ const leads = async (machine: Machine): Promise<boolean> => {
   return id === leader && leader !== 0n
 }
 
-const memberOf = ({ host, cluster }: Machine): Promise<typeof noStatus> => {
+/** Returns the address of a machine's etcd member. */
+export const etcdAddressOf = ({ host, cluster }: Machine): EtcdAddress => {
   const file = (name: string): string => `${cluster.dir}/tls/${name}`
   const members = [`${host.address}:${Number(new URL(cluster.url).port) + 8}`]
-  const tls = { ca: file('ca.crt'), cert: file('machine.crt'), key: file('machine.key') }
-  return fetchMemberStatus({ members, tls }, AbortSignal.timeout(1_000)).catch(() => noStatus)
+  return { members, tls: { ca: file('ca.crt'), cert: file('machine.crt'), key: file('machine.key') } }
 }
+
+const memberOf = (machine: Machine): Promise<typeof noStatus> =>
+  fetchMemberStatus(etcdAddressOf(machine), AbortSignal.timeout(1_000)).catch(() => noStatus)
+
+/** Moves the etcd leader to a machine. */
+export const makeEtcdLeader = (machine: Machine): Promise<true> =>
+  until('the machine has the etcd leader', async () => {
+    await moveLeader(etcdAddressOf(machine), (await memberOf(machine)).id).catch(() => undefined)
+    return leads(machine)
+  })
 
 const noStatus = { id: 0n, leader: 0n }
 
