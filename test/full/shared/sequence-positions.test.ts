@@ -2,10 +2,12 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type pg from 'pg'
+import { withClient } from '#testing/client.ts'
 import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
+import { startPlainServer } from '#testing/plain-server.ts'
 import { until, untilSucceeds } from '#testing/wait.ts'
 import { useSharedCluster } from '../../system/rules-cluster.ts'
 
@@ -136,6 +138,56 @@ test('setval() commits after any change of the sequence in the same transaction'
     await assertAllEqual(bench.cluster())
   }),
 )
+
+/** Statements that keep a sequence's file, and the one that rewrites it. */
+const alterations = [
+  'alter sequence kept.t_id_seq rename to renamed',
+  'alter table kept.t set schema public',
+  'alter schema kept rename to renamed',
+  'alter sequence kept.t_id_seq owned by none',
+  'alter table kept.t alter note type varchar',
+  'alter sequence kept.t_id_seq as bigint',
+]
+
+/** Sets a sequence after each alteration, rolls back, and returns the values that follow. */
+async function setAfterAlterations(one: pg.Client, other: pg.Client): Promise<string[]> {
+  const seen: string[] = []
+  for (const ddl of alterations)
+    for (const [ending, statements] of Object.entries(endings)) {
+      await one.query(
+        `create schema kept; create table kept.t (id serial, note text); select setval('kept.t_id_seq', 50)`,
+      )
+      const oid = await valueOf(one, `'kept.t_id_seq'::regclass::oid`)
+      for (const target of ending === 'savepoint' ? [5_000_000] : [5_000_000, 7]) {
+        await one.query(`begin; ${ddl}; savepoint early; select setval(${oid}, ${target}); select nextval(${oid})`)
+        for (const sql of statements) await outcomeOf(one.query(sql))
+        const values = [await valueOf(other, `pg_sequence_last_value(${oid})`), await valueOf(other, `nextval(${oid})`)]
+        seen.push(`${ddl}, ${ending}: ${values.join()}`)
+      }
+      await one.query('drop schema if exists kept, renamed cascade; drop table if exists t')
+    }
+  return seen
+}
+
+test('a rollback undoes setval() after DDL only if it does in PostgreSQL', { skip }, async () => {
+  await using plain = await startPlainServer()
+  const expected = await withClient(plain.url, (client) => setAfterAlterations(client, client))
+  await withSessions(async (one, other) => assert.deepEqual(await setAfterAlterations(one, other), expected))
+  await assertAllEqual(bench.cluster())
+})
+
+test('a waiting session and another node continue after a setval() whose DDL is rolled back', { skip }, async () => {
+  await bench.setUp('create sequence awaited')
+  await withSessions(async (one, other) => {
+    await one.query(`begin; alter sequence awaited rename to gone; select setval('gone', 9000000)`)
+    const next = valueOf(other, `nextval('awaited')`)
+    const waiters = 'select count(*) from pg_lock_status() where not granted'
+    await until('the other session waits', async () => (await valueOf(one, waiters)) !== '0')
+    await one.query('rollback')
+    assert.equal(await next, '9000001')
+  })
+  for (const node of [2, 3]) assert(Number(await valueOf(await bench.on(node), `nextval('awaited')`)) > 9_000_001)
+})
 
 test('setval() does not fail beside DDL that conflicts with all writers', { skip }, () =>
   withSessions(async (one, other) => {

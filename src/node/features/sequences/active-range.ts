@@ -22,6 +22,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import type { Position } from '../../../core/ids.ts'
 import { namesIn, type KeyChanges } from '../../feature-api.ts'
 import { reportEveryMs, type Claims } from './claims.ts'
+import type { KeptPositions } from './kept-positions.ts'
 import { Channel, openMailbox, type MailboxOptions } from './mailbox.ts'
 
 export const sequenceTable = 'allwrite.sequence'
@@ -78,6 +79,7 @@ export interface ActiveRangesOptions extends MailboxOptions {
   /** Called when a sequence has stopped having its active range here. */
   readonly onRangeLost: () => void
   readonly claims: Claims
+  readonly kept: Pick<KeptPositions, 'has' | 'settle'>
   /** Starts the services of a node that has one of these active ranges, but has had no client. Resolves to false if there is none. */
   readonly wakeOwner: (names: readonly string[]) => Promise<boolean>
 }
@@ -110,6 +112,7 @@ interface Asked {
 
 const giveRange =
   'SELECT runs, epoch::text, stands::text, called::text, last::text, leads::text FROM allwrite.give_range($1)'
+const takeRange = 'SELECT allwrite.take_range($1, $2, $3, $4, $5, $6)::text AS taken'
 /** Makes this node use its own ranges, unless the sequence has since been restarted or is about to be. */
 const keepApart = `UPDATE allwrite.range SET runs = 'everywhere' WHERE sequence = (
   SELECT g.sequence FROM allwrite.range g JOIN ${sequenceTable} q USING (name) WHERE name = $1 AND q.epoch = $2 FOR UPDATE OF g SKIP LOCKED)`
@@ -122,7 +125,7 @@ const readUnprepared =
   'SELECT name, elsewhere::text, scarce::text, exhausted::text FROM allwrite.unprepared_sequences($1, $2, $3)'
 
 export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges => {
-  const { query, sequences, claims } = options
+  const { query, sequences, claims, kept } = options
   /** Sequences whose active range has been requested but has not arrived. */
   const pendingRanges = new Map<string, Promise<void>>()
   let waiting: Set<string> | undefined
@@ -171,7 +174,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     handedOver.delete(name)
     if (given?.range !== undefined) {
       const values = [name, ...given.range, given.leads === true]
-      const [row] = await query('SELECT allwrite.take_range($1, $2, $3, $4, $5, $6)::text AS taken', values)
+      const [row] = (await kept.has(name)) ? [] : await query(takeRange, values)
       if (row?.['taken'] === 'true') return
       await notTaken(name, given.range)
     }
@@ -231,6 +234,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
   }
 
   const bringNames: ActiveRanges['bring'] = async (names, path, retryable) => {
+    await kept.settle()
     const isNew = options.applied() >= sequences.at
     const rows = await query(readUnprepared, [names, retryable, namesIn(path)], 'unprepared_sequences')
     await Promise.all(
@@ -262,6 +266,8 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     const often = changesHandsOften(name)
     for (let polls = 0; polls < pollsMax && !often; polls++) {
       if (polls > 0) await delay(busyMs)
+      await kept.settle()
+      if (await kept.has(name)) continue
       const [row] = await query(giveRange, [name])
       const { runs, epoch, stands, called, last, leads } = row ?? {}
       if (runs === 'elsewhere') return undefined

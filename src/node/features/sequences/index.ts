@@ -17,7 +17,8 @@ import { answerPeers, isUsedElsewhere, wakeOwner, type Answers } from './peer-re
 import { createUnusedValues, type UnusedValues } from './unused-values.ts'
 import { headroomUpcall, createHeadroomHandler } from './headroom.ts'
 import { positionsUpcall, servePositions, type Positions } from './reading/positions.ts'
-import { setvalUpcall, createSetvalHandler } from './setval-upcall.ts'
+import { createKeptPositions, voidStrayRangesSql, type KeptPositions } from './kept-positions.ts'
+import { keepUpcall, setvalUpcall, createSetvalHandler } from './setval-upcall.ts'
 import {
   moveBuiltinSql,
   sqlFile,
@@ -52,12 +53,23 @@ const serve = async (
     rangeSwitches,
     now,
     reclaim: (name) => unused.reclaim(name),
+    isKept: (name) => kept.has(name),
   })
+  const moves = {
+    query,
+    internal,
+    leaser,
+    rangeSwitches,
+    positions,
+    onError: (error: unknown) => warn(error, 'could not set a sequence'),
+  }
+  const kept: KeptPositions = createKeptPositions(moves)
   const onError = (error: unknown): void => warn(error, 'could not lease sequence values in advance')
   let polling: Promise<void> | undefined
   const poll = (): Promise<void> =>
-    (polling ??= leaser
-      .poll()
+    (polling ??= kept
+      .settle()
+      .then(() => leaser.poll())
       .catch(onError)
       .finally(() => (polling = undefined)))
   const mail = {
@@ -75,6 +87,7 @@ const serve = async (
   const activeRanges = createActiveRanges({
     ...mail,
     claims,
+    kept,
     wakeOwner: (names) => wakeOwner(options, names),
     sequences: sequenceChanges,
     onRangeLost: invalidate,
@@ -87,7 +100,7 @@ const serve = async (
   const setting = new Set<string>()
   const unused: UnusedValues = createUnusedValues({
     ...mail,
-    setting,
+    isBeingSet: async (name) => setting.has(name) || kept.has(name),
     // The alternative to waiting for another region is to fail the statement.
     others: () => options.topology().others,
     settled: async () => void (await Promise.all([leaser.settled(), activeRanges.settled()])),
@@ -99,7 +112,7 @@ const serve = async (
   })
   // Replace ranges that a crash has voided before the first client needs them.
   await poll()
-  positions.serve()
+  positions.serve(kept.settle)
   signal.throwIfAborted()
   const timer = setInterval(() => {
     if (nodeApi.serving) void poll()
@@ -117,6 +130,7 @@ const serve = async (
     async exhausted({ message }) {
       const sequence = exhaustedSequence(message)
       if (sequence === undefined) throw new AllwriteError('postgres', message, { sqlState: '2200H' })
+      await kept.settle()
       await leaser.exhausted(sequence)
       // If one range has run out, the other sequences of the same statement or bulk load are probably close to it.
       void poll()
@@ -124,17 +138,7 @@ const serve = async (
   }
   return {
     upcalls: ({ pid }) => [
-      createSetvalHandler(pid, {
-        open,
-        query,
-        internal,
-        leaser,
-        rangeSwitches,
-        positions,
-        setting,
-        onLost,
-        onError: (error) => warn(error, 'could not set a sequence'),
-      }),
+      createSetvalHandler(pid, { ...moves, open, kept, setting, onLost }),
       createHeadroomHandler(pid, { open, leaser, rangeSwitches, onLost, onError }),
     ],
     service: rangesService.provide(ranges),
@@ -195,10 +199,11 @@ export const sequences: Feature = {
       allocationPattern: allocationPattern('postgresql'),
       everySequence,
     }),
-    sqlFile('features/sequences/setval.sql', { aboutSetval: setvalUpcall }),
+    sqlFile('features/sequences/setval.sql', { aboutSetval: setvalUpcall, aboutKeeping: keepUpcall }),
     sqlFile('features/sequences/headroom.sql', { aboutRoom: headroomUpcall }),
     sqlFile('features/sequences/views.sql'),
   ].join('\n'),
+  resetSql: voidStrayRangesSql,
   statements: sequenceReads,
   inThread(host) {
     const ranges = openSessionRanges(host)

@@ -29,6 +29,8 @@ export interface SequenceLeaserOptions {
   readonly rangeSwitches: RangeSwitches
   /** Adds other nodes' unused values to the spare ranges, and resolves to false if there are none. */
   readonly reclaim?: (name: string) => Promise<boolean>
+  /** Resolves to true if the sequence's position must stay as it is (kept-positions.ts). */
+  readonly isKept?: (name: string) => Promise<boolean>
   /** Returns monotonic time in ms. Used to measure how quickly a lease is consumed. */
   readonly now: () => number
 }
@@ -193,6 +195,7 @@ export const createSequenceLeaser = ({
   query,
   rangeSwitches,
   reclaim = () => Promise.resolve(false),
+  isKept = () => Promise.resolve(false),
   now,
 }: SequenceLeaserOptions): SequenceLeaser => {
   const memories = new Map<string, Memory>()
@@ -266,6 +269,7 @@ export const createSequenceLeaser = ({
 
   const useSpare = (name: string, earlier = false): Promise<Switch> =>
     inTransit(async () => {
+      if (await isKept(name)) return 'busy'
       const literal = quoteLiteral(name)
       const [spare] = await query(
         `SELECT concat_ws(', ', epoch, first, last) AS range FROM allwrite.remove_spare(${literal}, ${earlier})`,
@@ -312,6 +316,7 @@ export const createSequenceLeaser = ({
 
   /** Replaces an exhausted range. @throws AllwriteError 2200H if the sequence is used up */
   const refill = async (name: string, failed: boolean): Promise<void> => {
+    if (await isKept(name)) return
     let size: LeaseSize | undefined
     for (let attempt = 0; attempt < attemptsMax; attempt++) {
       const [range] = await readRanges(query, `WHERE name = ${quoteLiteral(name)}`)

@@ -299,8 +299,9 @@ BEGIN
     IF restarted THEN
       declared.next := position + CASE WHEN called THEN declared.increment ELSE 0 END;
     ELSIF declared.next BETWEEN declared.user_min AND declared.user_max THEN
-      -- Skip the values that other nodes have leased. The file is new, so a rollback also undoes this.
-      PERFORM allwrite.raw_setval(s.oid, declared.next::bigint, false);
+      -- Skip the values that other nodes have leased. The file is new, so a rollback also undoes this. A setval() under
+      -- a savepoint may have moved further.
+      IF (declared.next - position) * step > 0 THEN PERFORM allwrite.raw_setval(s.oid, declared.next::bigint, false); END IF;
     ELSE
       PERFORM allwrite.raw_setval(s.oid, CASE WHEN declared.increment > 0 THEN declared.user_max ELSE declared.user_min END, true);
     END IF;

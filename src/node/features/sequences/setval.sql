@@ -4,7 +4,8 @@
  * node allocates an earlier one (setval-upcall.ts).
  *
  * The agent cannot do that for a sequence that the caller's transaction has created or altered. That transaction
- * journals the new position itself when it commits.
+ * journals the new position itself when it commits. If it rolls back and the file stays, the agent journals the
+ * position afterwards (kept-positions.ts).
  */
 
 -- Returns true if a sequence can move forward to this value without the other nodes, because all of their values come
@@ -35,6 +36,7 @@ $$;
 --
 -- keeps_leases: true if other nodes have allocated later values, which must not be leased again.
 -- cached: the bound that open transactions may have cached. If there are any, the range extends to it.
+-- caller: the backend that will set the position, or 0 if the file has it already.
 CREATE OR REPLACE FUNCTION allwrite.restart_range(target oid, value bigint, called boolean, keeps_leases boolean,
   cached bigint, caller integer) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '50ms' AS $$
@@ -71,21 +73,45 @@ BEGIN
   PERFORM allwrite.write_statements();
   -- Until the caller sets the position, no session may go on from the old range into values that other nodes have
   -- leased.
-  IF (value::numeric - held.high) * step > 0 THEN PERFORM allwrite.raw_setval(target, last::bigint, true); END IF;
+  IF caller <> 0 AND (value::numeric - held.high) * step > 0
+    THEN PERFORM allwrite.raw_setval(target, last::bigint, true); END IF;
   RETURN keeps_leases OR (cached - last) * step <= 0;
 END $$;
 
--- Gives a sequence a new file and its declared bounds until this transaction ends. No event trigger of a user fires.
+CREATE OR REPLACE FUNCTION allwrite.fail_setval(target regclass) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  RAISE EXCEPTION 'could not serialize access due to a concurrent change of sequence %', target
+    USING ERRCODE = '40001', HINT = 'Retry the transaction.';
+END $$;
+
+-- Locks a sequence and gives it its declared bounds until this transaction ends. To the other nodes, this is a RESTART.
+-- No event trigger of a user fires. Without an agent, nothing could follow a rollback, so the sequence gets a new file.
 CREATE OR REPLACE FUNCTION allwrite.restart_in_transaction(target regclass) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET session_replication_role = replica AS $$
 -- After DDL, a catalog change outside a command counts as a direct write (catalog-writes.sql).
-DECLARE follows_ddl boolean := allwrite.last_checkpoint() >= 0;
+DECLARE follows_ddl boolean := allwrite.last_checkpoint() >= 0; before text;
 BEGIN
   IF follows_ddl THEN PERFORM allwrite.enter_command(NULL); END IF;
   UPDATE pg_sequence_here p SET seqmin = q.user_min, seqmax = q.user_max, seqcycle = q.cycle
     FROM allwrite.range g JOIN allwrite.sequence q USING (name) WHERE g.sequence = target AND p.seqrelid = target;
-  EXECUTE format('ALTER SEQUENCE %s RESTART', target);
-  PERFORM allwrite.truncate_restarted();
+  IF allwrite.has_agent() THEN
+    PERFORM allwrite.lock_sequence(target);
+    SELECT concat_ws(' ', g.sequence, d.last_value, d.is_called::text, g.filenode, q.epoch) INTO STRICT before
+      FROM allwrite.range g JOIN allwrite.sequence q USING (name), allwrite.raw_pg_get_sequence_data(target) d
+     WHERE g.sequence = target;
+    IF NOT allwrite.ask_agent(concat_ws(' ', '@aboutKeeping@', allwrite.raw_pg_current_xact_id(), before)) THEN
+      PERFORM allwrite.fail_setval(target);
+    END IF;
+    -- settle_sequences() recognizes a restart by a change of the file.
+    UPDATE allwrite.range SET filenode = 0 WHERE sequence = target;
+    PERFORM allwrite.journal(format('ALTER SEQUENCE %s RESTART', g.name), 'allwrite', '{"search_path": "pg_catalog"}',
+      allwrite.locked_tables(), 'restart') FROM allwrite.range g WHERE g.sequence = target;
+    PERFORM allwrite.settle_sequences(true, NULL, ARRAY[target::oid]);
+  ELSE
+    EXECUTE format('ALTER SEQUENCE %s RESTART', target);
+    PERFORM allwrite.truncate_restarted();
+  END IF;
   IF follows_ddl THEN PERFORM allwrite.leave_command(); END IF;
 END $$;
 
@@ -97,8 +123,7 @@ BEGIN
   -- The agent leaves the range as it is while this lock is held. The exception below releases it, as does any other.
   PERFORM allwrite.raw_pg_advisory_xact_lock(key);
   IF NOT allwrite.ask_agent(concat_ws(' ', '@aboutSetval@', target::oid, current, value, called::text, key)) THEN
-    RAISE EXCEPTION 'could not serialize access due to a concurrent change of sequence %', target
-      USING ERRCODE = '40001', HINT = 'Retry the transaction.';
+    PERFORM allwrite.fail_setval(target);
   END IF;
   PERFORM allwrite.see_bounds();
   PERFORM allwrite.raw_setval(target, value, called);
@@ -130,7 +155,7 @@ BEGIN
     RAISE EXCEPTION 'setval: value % is out of bounds for sequence "%" (%..%)', value, relation.name, bounds.seqmin,
       bounds.seqmax USING ERRCODE = '22003';
   END IF;
-  EXECUTE format('SELECT last_value FROM %s', target) INTO current;
+  current := (allwrite.raw_pg_get_sequence_data(target)).last_value;
   is_own := coalesce(allwrite.own_write(held.xmin), false);
   IF NOT is_own AND allwrite.has_agent() THEN
     PERFORM allwrite.set_with_agent(target, current, value, called);

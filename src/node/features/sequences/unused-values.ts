@@ -23,8 +23,8 @@ export interface UnusedValuesOptions extends MailboxOptions {
   readonly others: () => readonly number[]
   /** Resolves when the values that have arrived at this node by other means are in its ranges. */
   readonly settled: () => Promise<void>
-  /** The sequences that setval() is setting. */
-  readonly setting: ReadonlySet<string>
+  /** Resolves to true if setval() is setting the sequence. */
+  readonly isBeingSet: (name: string) => Promise<boolean>
 }
 
 export interface UnusedValues {
@@ -72,7 +72,9 @@ export const createUnusedValues = (options: UnusedValuesOptions): UnusedValues =
     async respond({ name }) {
       await options.settled()
       // The query fails if DDL has locked the sequence. The requester then asks again, as it does during a setval().
-      const rows = options.setting.has(name) ? undefined : await query(returnValues, [name]).catch(() => undefined)
+      const rows = (await options.isBeingSet(name))
+        ? undefined
+        : await query(returnValues, [name]).catch(() => undefined)
       if (rows?.length !== 0) countHandover(name)
       const ranges = (rows ?? []).map(({ epoch, first, last }) => [epoch ?? '', first ?? '', last ?? ''] as const)
       return { name, ranges, handovers: handovers.get(name) ?? 0 }

@@ -21,8 +21,11 @@ const readableSql = `SELECT name FROM allwrite.range
   WHERE (sequence = $1 OR $1 = 0) AND ($2::name IS NULL OR has_sequence_privilege($2, sequence, 'SELECT, USAGE'))`
 
 export interface Positions {
-  /** Starts to respond to the database's backends. */
-  serve(): void
+  /**
+   * Starts to respond to the database's backends.
+   * @param settle runs before this node reports its positions to a reader
+   */
+  serve(settle: () => Promise<void>): void
   /** Returns undefined if the sequence is unknown or locked. */
   of(oid: string): Promise<SequencePosition | undefined>
   /** Resolves when the nearby nodes have applied all that this node has, or have taken too long. */
@@ -80,6 +83,7 @@ const collect = async (host: DatabaseHost, oid: string, role: string | null, isD
 export const servePositions = (node: NodeServices): ((host: DatabaseHost) => Positions) => {
   const hosts = new Map<DatabaseId, DatabaseHost>()
   const ids = new Map<number, DatabaseId>()
+  const settlers = new WeakMap<DatabaseHost, () => Promise<void>>()
   const hostOf = (database: DatabaseId | undefined): DatabaseHost => {
     const host = database === undefined ? undefined : hosts.get(database)
     if (host === undefined) throw new AllwriteError('unavailable', 'the database is not open')
@@ -89,11 +93,14 @@ export const servePositions = (node: NodeServices): ((host: DatabaseHost) => Pos
     const { database, names, applied } = body as ReportsRequest
     if (!node.serving()) throw new AllwriteError('unavailable', 'the node is not serving')
     await catchUp(node, applied)
+    await settlers.get(hostOf(database))?.()
     return { reports: await readReports(hostOf(database).query, names), applied: node.order.applied }
   })
   node.peers.handle(positionsUpcall, async (body) => {
     const { databaseOid, role, words } = body as BackendRequest
-    const rows = await collect(hostOf(ids.get(Number(databaseOid))), words[0] ?? '', role, words[1] === 'true')
+    const host = hostOf(ids.get(Number(databaseOid)))
+    await settlers.get(host)?.()
+    const rows = await collect(host, words[0] ?? '', role, words[1] === 'true')
     const entries = rows.map(({ own, position }) =>
       [` ${own.oid}`, own.called ? own.position : '', position.value, position.called].join(':'),
     )
@@ -103,7 +110,8 @@ export const servePositions = (node: NodeServices): ((host: DatabaseHost) => Pos
     hosts.set(host.database, host)
     host.onClose(() => hosts.delete(host.database))
     return {
-      serve() {
+      serve(settle) {
+        settlers.set(host, settle)
         ids.set(host.oid, host.database)
         host.onClose(() => ids.delete(host.oid))
       },
