@@ -6,7 +6,7 @@ import { withClient } from '#testing/client.ts'
 import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
-import { outcomeOf } from '#testing/errors.ts'
+import { fieldsOf, outcomeOf } from '#testing/errors.ts'
 import { startPlainServer } from '#testing/plain-server.ts'
 import { until, untilSucceeds } from '#testing/wait.ts'
 import { useSharedCluster } from '../../system/rules-cluster.ts'
@@ -361,4 +361,58 @@ test('such a query fails if another node keeps the sequence', { skip }, async ()
       assert.equal(await valueOf(second, 'select count(*) from kept'), '0')
     })
   })
+})
+
+/** Creates functions whose use of a sequence shows in no SQL string. */
+const computedCode = `create or replace function computed(query text) returns bigint language plpgsql as $$
+    declare found bigint; begin execute reverse(query) into found; return found; end $$`
+const computed = (query: string): string => `computed('${query.split('').toReversed().join('').replaceAll("'", "''")}')`
+
+test('a computed query never shows the position of its own node instead of the cluster’s', { skip }, async () => {
+  await bench.setUp(computedCode)
+  for (const [name, run] of Object.entries({
+    alone: (read: string) => `select ${read}`,
+    in_block: (read: string) => `begin read only; select ${read}; commit`,
+    added_to: (read: string) => `select setval('added_to', ${read} + 0)`,
+  })) {
+    await bench.setUp(`create sequence ${name}`, `select setval('${name}', 77)`)
+    const sql = run(computed(`select last_value from ${name}`))
+    const shown = await until(`n2 reads ${name}`, () =>
+      bench.withClient(2, (client) =>
+        client.query<unknown[]>({ text: sql, rowMode: 'array' }).then(
+          (results) => Number([results].flat().flatMap(({ rows }) => rows)[0]?.[0]),
+          (error: unknown) => void assert.match(fieldsOf(error).code, /^(?:40001|0A000)$/),
+        ),
+      ),
+    )
+    // A node that responds too late keeps the range, and the reader moves past it. Its own share would begin at 65,537.
+    assert(shown === 77 || shown > 65_537, `${name}: ${shown}`)
+  }
+})
+
+test(
+  'a computed query fails if another node keeps the sequence, but other dynamic SQL does not',
+  { skip },
+  async () => {
+    await bench.setUp(computedCode, 'create sequence held')
+    await bench.withClient(1, async (first) => {
+      await first.query(`begin; select nextval('held')`)
+      await bench.withClient(2, async (second) => {
+        const read = valueOf(second, computed('select last_value from held'))
+        await assert.rejects(read, { code: '0A000', hint: /pg_sequence_last_value/ })
+        assert.equal(await valueOf(second, `select last_value + ${computed('select 1')} from held`), '2')
+        assert.equal(await valueOf(second, computed(`select pg_sequence_last_value('held')`)), '1')
+      })
+    })
+  },
+)
+
+test('a view of a sequence is not below a value that another node took from its own range', { skip }, async () => {
+  await bench.setUp(computedCode, 'create sequence passed; create view passed_view as table passed')
+  const [first, second] = [await bench.on(1), await bench.on(2)]
+  await valueOf(first, `nextval('passed')`)
+  const taken = Number(await valueOf(second, computed(`select nextval('passed')`)))
+  const read = () => valueOf(first, 'select last_value from passed_view')
+  assert.equal(await outcomeOf(read()), '40001')
+  assert(Number(await read()) >= taken)
 })

@@ -61,6 +61,11 @@ export interface ActiveRanges {
    * @returns the time until which the names need no further call, unless a sequence changes or a range is lost
    */
   bring(names: readonly string[], searchPath: string, retryable: boolean): Promise<number | undefined>
+  /**
+   * Requests the active range or, if it is here already, moves it after the values of all other nodes. Resolves to false
+   * if that is not possible now. Never rejects.
+   */
+  activate(name: string): Promise<boolean>
   /** Resolves when no request is in flight, so that every range handed to this node has been stored. */
   settled(): Promise<void>
   close(): void
@@ -121,6 +126,8 @@ const followClaims = 'SELECT allwrite.follow_claims($1)'
 const shareIfUsed = `UPDATE allwrite.range SET runs = 'everywhere'
   WHERE name = $1 AND runs = 'elsewhere' AND low <> high AND allwrite.raw_pg_sequence_last_value(sequence) IS NOT NULL RETURNING name`
 const scansRemote = `SELECT WHERE allwrite.scanned_sequences($1, $2) <> '{}'`
+const hereSql = `SELECT FROM allwrite.range g JOIN ${sequenceTable} q USING (name)
+  WHERE name = $1 AND g.runs = 'here' AND NOT allwrite.is_claimed(q.home, g.claim)`
 const readUnprepared =
   'SELECT name, elsewhere::text, scarce::text, exhausted::text FROM allwrite.unprepared_sequences($1, $2, $3)'
 
@@ -306,18 +313,30 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     },
   })
 
+  const bring: ActiveRanges['bring'] = async (names, path, retryable) => {
+    if (names.length === 0 || closed) return undefined
+    const enough = new AbortController()
+    const brought = bringNames(names, path, retryable).catch((error: unknown): undefined => {
+      onError(error)
+    })
+    return Promise.race([brought, delay(waitMsMax, undefined, { signal: enough.signal })]).finally(() => enough.abort())
+  }
+
+  const activate = async (name: string): Promise<boolean> => {
+    const isHere = async (): Promise<boolean> => (await query(hereSql, [name])).length > 0
+    if (await isHere()) return claims.claim(name)
+    await bring([name], '', false)
+    return isHere()
+  }
+
   return {
     settled: () => rangeRequest,
-    async bring(names, path, retryable) {
-      if (names.length === 0 || closed) return undefined
-      const enough = new AbortController()
-      const brought = bringNames(names, path, retryable).catch((error: unknown): undefined => {
+    bring,
+    activate: (name) =>
+      activate(name).catch((error: unknown) => {
         onError(error)
-      })
-      return Promise.race([brought, delay(waitMsMax, undefined, { signal: enough.signal })]).finally(() =>
-        enough.abort(),
-      )
-    },
+        return false
+      }),
     close() {
       closed = true
       mailbox.close()

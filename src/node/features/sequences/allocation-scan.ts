@@ -75,7 +75,7 @@ const read = (text: string): readonly string[] => {
 const readFromItems = (text: string): string[] => {
   const [clauses = ''] = /\b(?:from|table)\b.*/is.exec(text.slice(0, charactersMax)) ?? []
   // reading/statement.ts has already dealt with these sequences.
-  const rest = text.includes('allwrite.cluster_position(') ? clauses.replaceAll(/FROM ONLY \S+/g, '') : clauses
+  const rest = text.includes('allwrite.scanned_position(') ? clauses.replaceAll(/FROM ONLY \S+/g, '') : clauses
   return [...new Set([...rest.matchAll(fromItem)].map(([, name]) => `?${name}`))]
 }
 

@@ -127,6 +127,7 @@ const serve = async (
       await rangeSwitches.waitUntilDone()
       return untilMs
     },
+    activate: (name) => activeRanges.activate(name),
     async exhausted({ message }) {
       const sequence = exhaustedSequence(message)
       if (sequence === undefined) throw new AllwriteError('postgres', message, { sqlState: '2200H' })

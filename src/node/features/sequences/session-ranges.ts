@@ -18,7 +18,7 @@ export const rangeNumbers = [
   'switchedUs',
 ] as const
 
-export interface RangesService extends Pick<SessionSequences, 'exhausted'> {
+export interface RangesService extends Required<Pick<SessionSequences, 'exhausted' | 'activate'>> {
   memory(): SharedArrayBuffer
   /** Also waits for the range switches in progress. */
   readonly bring: ActiveRanges['bring']
@@ -63,5 +63,6 @@ export const openSessionRanges = (host: ThreadHost): SessionSequences => {
     },
     switchedMs: () => shared.get('switchedUs') / 1000,
     exhausted: (error) => main.call('exhausted', error),
+    activate: (name) => main.call('activate', name),
   }
 }

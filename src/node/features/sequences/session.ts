@@ -1,7 +1,7 @@
 /**
  * Sequence handling in a session. Before a statement that may allocate values, the session waits for the active ranges
  * of its sequences. If a leased range still runs out, the session requests a new one, and either the agent or the
- * client retries.
+ * client retries. The same applies if code has read an outdated position (reading/scans.sql).
  *
  * @module
  */
@@ -35,10 +35,16 @@ export interface SessionSequences {
   switchedMs(): number
   /** Handles an exhausted range. Resolves when the node can allocate values again. @throws if it gets no new range */
   exhausted(error: { readonly message: string; readonly detail?: string }): Promise<void>
+  /** Tries to make this node's file show the position of the sequence with this name. Never rejects. */
+  activate?(name: string): Promise<boolean>
 }
 
 /** The SQLSTATE that nextval raises at the end of its range. */
 const sequenceExhausted = '2200H'
+
+/** Returns the name of the sequence if allwrite.check_file() has rejected a scan that has already run. */
+const outdatedSequence = ({ sqlState, table, where }: ErrorFields): string | undefined =>
+  sqlState === '0A000' && table !== '' && where?.includes('allwrite.check_file(') === true ? table : undefined
 
 export function sequenceHooks(session: SessionHandle, ranges: SessionSequences): SessionHooks {
   /** Whether the transaction may have allocated values before a range switch and still sees the old bounds (range-switches.ts). */
@@ -59,6 +65,12 @@ export function sequenceHooks(session: SessionHandle, ranges: SessionSequences):
       session.options.log.warn({ error: String(thrown) }, 'could not lease a new range for a sequence')
       return false
     }
+  }
+
+  const remedyOf: NonNullable<SessionHooks['remedyOf']> = (fields) => {
+    if (fields.sqlState === sequenceExhausted) return () => leaseRange(fields)
+    const name = outdatedSequence(fields)
+    return name === undefined ? undefined : async () => (await ranges.activate?.(name)) === true
   }
 
   /** Resolves to the answer if the function has failed. The client has then received the error. */
@@ -87,13 +99,13 @@ export function sequenceHooks(session: SessionHandle, ranges: SessionSequences):
       const names = isHere ? [] : statements.filter(mayScanSequences).flatMap(findAllocatingNames)
       return names.length === 0 ? undefined : call('check_sequence_files', [JSON.stringify(names)])
     },
-    remedyOf: (fields) => (fields.sqlState === sequenceExhausted ? () => leaseRange(fields) : undefined),
-    withholdsError: ({ sqlState }) => sqlState === sequenceExhausted,
-    // In an explicit transaction, only the client can retry, so it gets a serialization failure.
+    remedyOf,
+    withholdsError: (fields) => remedyOf(fields) !== undefined,
+    // In an explicit transaction, and after the checks of a COMMIT, only the client can retry, so it gets a serialization failure.
     replaceError: (fields, frame) =>
-      fields.sqlState === sequenceExhausted && session.state !== 'idle'
-        ? leaseRange(fields).then((leased) => (leased ? retryFrame(fields) : frame))
-        : undefined,
+      fields.sqlState === sequenceExhausted && session.state === 'idle'
+        ? undefined
+        : remedyOf(fields)?.().then((isFixed) => (isFixed ? retryFrame(fields) : frame)),
   }
 }
 

@@ -155,6 +155,8 @@ BEGIN
     RAISE EXCEPTION 'setval: value % is out of bounds for sequence "%" (%..%)', value, relation.name, bounds.seqmin,
       bounds.seqmax USING ERRCODE = '22003';
   END IF;
+  -- The value may have been computed from a scan, and the file is about to change.
+  PERFORM allwrite.check_scans(target);
   current := (allwrite.raw_pg_get_sequence_data(target)).last_value;
   is_own := coalesce(allwrite.own_write(held.xmin), false);
   IF NOT is_own AND allwrite.has_agent() THEN

@@ -214,6 +214,7 @@ DECLARE
   ddl boolean; statements boolean; found_name text; written oid[]; modified oid[]; closed oid[]; analyzed oid[]; event_triggers oid[];
 BEGIN
   IF EXISTS (SELECT FROM pg_foreign_table) THEN PERFORM allwrite.check_foreign_writes(); END IF;
+  PERFORM allwrite.check_scans(NULL);
   IF own_xid IS NULL THEN RETURN NULL; END IF;
   SELECT count(*) > 0, coalesce(bool_or(kind = 'statement'), false) INTO ddl, statements FROM allwrite.ddl d WHERE d.xid = own_xid;
   SELECT array_agg(l.relation) FILTER (WHERE l.locktype = 'relation' AND l.mode <> 'ShareUpdateExclusiveLock'),

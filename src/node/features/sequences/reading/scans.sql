@@ -1,6 +1,8 @@
 /**
  * The agent cannot rewrite a view or a function, so one that selects from a sequence reads this node's file (ADR 118).
  * The statement first requests the active range, and fails if the file still does not show the cluster's position.
+ * That needs a prediction, which dynamic SQL can evade. The scans that a transaction has really made are therefore
+ * checked at its end.
  *
  * The arguments "names" and "path" are those of allwrite.unprepared_sequences().
  */
@@ -40,21 +42,68 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.scanned_sequences(text[], name[]) FROM PUBLIC;
 
-CREATE OR REPLACE FUNCTION allwrite.check_files_in(names text[], path name[]) RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
-DECLARE target oid; own bigint; shared record;
+-- Exempts this transaction's scans of a sequence from check_scans().
+CREATE OR REPLACE FUNCTION allwrite.accept_scans(target oid) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE accepted text := coalesce(current_setting('allwrite.accepted_scans', true), '');
 BEGIN
-  FOREACH target IN ARRAY allwrite.scanned_sequences(names, path) LOOP
-    EXECUTE format('SELECT s.last_value AS own, s.is_called, p.last_value, p.is_called AS called FROM %s s,'
-      ' allwrite.cluster_position($1, s.last_value, s.is_called) p', target::regclass) INTO shared USING target;
-    -- This node may have allocated values in between.
-    own := allwrite.raw_pg_sequence_last_value(target);
-    CONTINUE WHEN (shared.own, shared.is_called) = (shared.last_value, shared.called)
-      OR shared.called AND shared.last_value BETWEEN SYMMETRIC shared.own AND own;
-    RAISE EXCEPTION 'cannot read sequence % here while another node is using it', target::regclass
-      USING ERRCODE = '0A000', DETAIL = 'The query would show only the position of this node.',
-        HINT = 'Use pg_sequence_last_value(), or select from the qualified name outside any function or view.';
-  END LOOP;
+  IF target::text <> ALL (string_to_array(accepted, ' '))
+    THEN PERFORM set_config('allwrite.accepted_scans', concat(accepted, ' ', target), true); END IF;
+END $$;
+
+-- A query that the agent has rewritten calls this with the row that it has scanned (statement.ts).
+CREATE OR REPLACE FUNCTION allwrite.scanned_position(target regclass, INOUT last_value bigint, INOUT is_called boolean)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  PERFORM allwrite.accept_scans(target);
+  SELECT p.* INTO last_value, is_called FROM allwrite.cluster_position(target, last_value, is_called) p;
+END $$;
+
+-- Fails unless the file shows the cluster's position or, if the active range is here, a later one.
+-- has_read: the statement has already run. The error then names the sequence, so that the agent prepares it for a retry.
+CREATE OR REPLACE FUNCTION allwrite.check_file(target oid, has_read boolean) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+DECLARE own record := allwrite.raw_pg_get_sequence_data(target); shared record; held record; latest bigint;
+BEGIN
+  SELECT * INTO shared FROM allwrite.cluster_position(target, own.last_value, own.is_called);
+  IF (own.last_value, own.is_called) = (shared.last_value, shared.is_called) THEN RETURN; END IF;
+  -- This node may have allocated values in between.
+  latest := (allwrite.raw_pg_get_sequence_data(target)).last_value;
+  SELECT name, q.increment, g.runs = 'here' AND NOT allwrite.is_claimed(q.home, g.claim) AS is_here INTO held
+    FROM allwrite.range g JOIN allwrite.sequence q USING (name) WHERE g.sequence = target;
+  IF shared.is_called AND shared.last_value BETWEEN SYMMETRIC own.last_value AND latest
+     OR held.is_here AND (latest::numeric - shared.last_value) * held.increment >= 0 THEN RETURN; END IF;
+  RAISE EXCEPTION 'cannot read sequence % here while another node is using it', target::regclass
+    USING ERRCODE = '0A000', DETAIL = 'The query would show only the position of this node.',
+      HINT = 'Use pg_sequence_last_value(), or select from the qualified name outside any function or view.',
+      TABLE = CASE WHEN has_read THEN coalesce(held.name, '') ELSE '' END;
+END $$;
+
+-- Checks the sequences that this transaction has scanned, or only "wanted". A scan leaves a lock, which other commands
+-- take too, and a count, which includes recent transactions. The counts are cheaper unless there are many sequences.
+CREATE OR REPLACE FUNCTION allwrite.check_scans(wanted oid) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+  -- About 700 sequences.
+  scanned_bytes_max CONSTANT integer := 65536;
+  has_counts boolean := current_setting('track_counts');
+BEGIN
+  IF has_counts AND (CASE WHEN wanted IS NOT NULL THEN pg_stat_get_xact_numscans(wanted) = 0
+    WHEN pg_relation_size('pg_sequence_here') > scanned_bytes_max THEN false
+    ELSE NOT EXISTS (SELECT FROM pg_sequence_here s WHERE pg_stat_get_xact_numscans(s.seqrelid) > 0) END) THEN RETURN; END IF;
+  PERFORM allwrite.check_file(l.relation, true) FROM pg_lock_status() l
+    WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.mode = 'AccessShareLock' AND l.relation = coalesce(wanted, l.relation)
+      AND (NOT has_counts OR pg_stat_get_xact_numscans(l.relation) > 0)
+      AND l.relation::text <> ALL (string_to_array(coalesce(current_setting('allwrite.accepted_scans', true), ''), ' '))
+      AND EXISTS (SELECT FROM pg_sequence_here s WHERE s.seqrelid = l.relation OFFSET 0);
+END $$;
+REVOKE ALL ON FUNCTION allwrite.check_file(oid, boolean), allwrite.check_scans(oid) FROM PUBLIC;
+
+CREATE OR REPLACE FUNCTION allwrite.check_files_in(names text[], path name[]) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  PERFORM allwrite.check_file(target, false), allwrite.accept_scans(target)
+     FROM unnest(allwrite.scanned_sequences(names, path)) target;
 END $$;
 
 CREATE OR REPLACE FUNCTION allwrite.check_sequence_files(names text) RETURNS void

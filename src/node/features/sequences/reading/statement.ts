@@ -92,7 +92,7 @@ function replaceSequence(all: readonly Token[], { location, alias }: Tree, extra
   // Selecting from the sequence itself checks the privileges.
   const subquery =
     `(SELECT p.last_value, s.log_cnt, p.is_called${extra.map((column) => `, s.${column}`).join('')} FROM ONLY ${name} s,` +
-    ` allwrite.cluster_position(${quoteLiteral(name)}, s.last_value, s.is_called) p)`
+    ` allwrite.scanned_position(${quoteLiteral(name)}, s.last_value, s.is_called) p)`
   const replacement = `${first < only ? 'SELECT * FROM' : ''} ${subquery} ${alias === undefined ? parts.at(-1)?.text : ''}`
   return { start: all[first]?.start ?? 0, end: parts.at(-1)?.end ?? 0, text: replacement }
 }
