@@ -326,7 +326,7 @@ async function startLocalServer({ options, name, fatal }: Core, begun: { server?
   const numbers = openNodeNumbers()
   const server = await startServer({
     ...serverOptions,
-    owner: { node, nodeDir },
+    owner: node,
     onSettingsVersion: (version) => numbers.set('settingsVersion', version),
     settings: {
       ...Object.fromEntries(features.flatMap(({ settings = {} }) => Object.entries(settings))),

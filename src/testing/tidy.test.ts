@@ -174,7 +174,7 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
     'advisory-locks': 'lock_held lock_taken',
     backtrack: 'keeps_past set_has_regions',
     'concurrent-indexes': 'make_unique',
-    'ctid-marks': 'tid_in tid_out tid_recv tid_send',
+    'ctid-marks': 'ctid_mark use_ctid_marks',
     databases: 'database_command journal_access',
     'large-objects': `capture_large_objects check_large_objects empty_owned_large_objects large_object replace_lo_manage
       untracked_large_object`,
@@ -189,6 +189,7 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
   },
   activity: { 'advisory-locks': 'advisory_lock', 'pid-registry': 'cluster_pid living_session' },
   aws: { 'bulk-loads': 'exclude_load export_load load_threshold' },
+  'ctid-marks': { 'advisory-locks': 'lock_beat' },
   iam: { backtrack: 'backtrack backtrack_position' },
   'logical-messages': { slots: 'cluster_lsn stream_message' },
   'missed-notifications': { activity: 'ask_cluster' },

@@ -72,6 +72,8 @@ test('foreign tables reach one foreign server from every node; their rows are no
   await (await bench.on(4)).query('insert into here select id + 10, v from there')
   assert.equal(await bench.everywhere('select count(*) from here'), '3')
   // postgres_fdw identifies a row by its ctid on the foreign server, unless it can send the whole statement there.
+  // Those ctids have no mark, which is otherwise an error once another node has printed one.
+  await (await bench.on(2)).query('select ctid from here')
   const client = await bench.on(1)
   const [{ ctid }] = (await client.query('select ctid from there where id = 2')).rows
   const counts = []
@@ -88,6 +90,12 @@ test('foreign tables reach one foreign server from every node; their rows are no
   await bench.setUp('drop materialized view near')
   await (await bench.on(1)).query('begin; insert into there values (3); rollback')
   assert.deepEqual((await direct.query('select count(*)::int as n from there')).rows, [{ n: 2 }])
+  const own = new URL(bench.cluster().urlOf(1))
+  await direct.query(`create extension postgres_fdw;
+    create server back foreign data wrapper postgres_fdw options (host '${own.hostname}', port '${own.port}', dbname 'postgres');
+    create user mapping for postgres server back options (user '${own.username}', password '${own.password}');
+    create foreign table here (id int, v text) server back`)
+  assert.equal((await direct.query('update here set v = v where random() < 2')).rowCount, 3)
   await direct.query(
     `create schema remote; create table remote.empty (); create table remote."Current" (
        id int not null default 7, name text collate "C", twice int generated always as (2 * id) stored, at date[]);

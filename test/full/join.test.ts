@@ -27,7 +27,7 @@ test('a node whose data directory was deleted is rebuilt from a donor under load
   })
   assert.match((await lineageOf(cluster, 3)).join(), /^[124],3$/, 'a copy of another')
   assert.deepEqual(
-    readdirSync(nodeDirectoryOf(cluster, 3)).filter((name) => /copy(?!-number)|partial|old|rebuild/.test(name)),
+    readdirSync(nodeDirectoryOf(cluster, 3)).filter((name) => /copy|partial|old|rebuild/.test(name)),
     [],
     'nothing of the copying is left',
   )

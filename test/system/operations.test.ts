@@ -12,8 +12,9 @@ import { withClient } from '#testing/client.ts'
 import { allwriteBin, needsCluster as skip } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
-import { changeSilently, connectBypassingAgent } from '#testing/private-server.ts'
+import { changeSilently } from '#testing/private-server.ts'
 import { signal } from '#testing/processes.ts'
+import { slowTest } from '#testing/slow-test.ts'
 import { run } from '#testing/tools.ts'
 import { runFor, until } from '#testing/wait.ts'
 import { backendOf, commitOutcome, useCluster, whileStopped } from './rules-cluster.ts'
@@ -70,17 +71,39 @@ test(
   },
 )
 
-test('a tid that an earlier release has stored in a table is printed as it was written', { skip }, async () => {
-  const client = await connectBypassingAgent(bench.cluster(), 1)
-  try {
-    const printed = async () => (await client.query(`select '(0,1)'::tid::text as place`)).rows[0].place
-    await client.query('begin read write; set session_replication_role = replica; set allwrite.exact_output = off')
-    assert.notEqual(await printed(), '(0,1)')
-    await client.query('create table public.stored (place tid); select allwrite.use_ctid_marks()')
-    assert.equal(await printed(), '(0,1)')
-  } finally {
-    await client.end()
-  }
+slowTest('a tid column of an earlier release can be read and converted, but gets no new value', { skip }, async () => {
+  // Until it is renamed back, the check that rejects such a column finds none.
+  await changeSilently(
+    bench.cluster(),
+    1,
+    `alter function allwrite.unreadable_column rename to suspended;
+     create function allwrite.unreadable_column(oid[]) returns text return null`,
+  )
+  await bench.setUp('create table stored (id int primary key, place tid)')
+  await changeSilently(
+    bench.cluster(),
+    1,
+    `drop function allwrite.unreadable_column; alter function allwrite.suspended rename to unreadable_column;
+     select allwrite.use_ctid_marks()`,
+  )
+  await bench.setUp('insert into stored values (1, null)')
+  const [here, there] = [await bench.on(1), await bench.on(2)]
+  assert.equal(await outcomeOf(here.query('update stored set place = ctid')), '0A000')
+  const [{ ctid }] = (await here.query('select ctid, place from stored')).rows
+  assert.equal(await outcomeOf(there.query('delete from stored where ctid = $1', [ctid])), '55000')
+  await bench.setUp('alter table stored alter place type text', 'update stored set place = ctid')
+})
+
+slowTest('a ctid from before a crash is rejected on the same node, which gets an unused mark', { skip }, async () => {
+  await bench.setUp('create table placed as select 1 as n')
+  const read = (node: number): Promise<string> =>
+    bench.withClient(node, async (client) => (await client.query('select ctid from placed')).rows[0].ctid)
+  const before = [await read(1), await read(2), await read(3)]
+  for (const command of ['kill', 'start']) await bench.cluster().command([command, 'n3'])
+  await bench.serving()
+  assert.equal(new Set([...before, await read(3)]).size, 4)
+  const find = (client: pg.Client) => outcomeOf(client.query('select from placed where ctid = $1', [before[2]]))
+  assert.equal(await bench.withClient(3, find), '55000')
 })
 
 test('a session on the reader endpoint commits no write, whatever it sets or calls', { skip }, async () => {

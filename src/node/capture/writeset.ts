@@ -44,7 +44,7 @@ import {
   type Load,
 } from '../catalog/bulk-loads.ts'
 import { parseCopyRows } from '../catalog/copy-text.ts'
-import { identifierColumns, rejectTemporaryNames } from '../catalog/object-identifiers.ts'
+import { identifierColumns, rejectLocalValues } from '../catalog/object-identifiers.ts'
 import { describeStatement, mayNeedValidIndex } from '../catalog/describe-ddl.ts'
 import { isCommandTable, type FootprintBuilder } from './footprint.ts'
 import type { RecordKeys } from './keys.ts'
@@ -352,7 +352,7 @@ class Translator implements FrameReader {
       relation,
       (type) => this.#hasNewNamingTypes || this.#options.keys.containsNames(type),
     ))
-    if (change.new !== undefined) rejectTemporaryNames(relation, columns, change.new)
+    if (change.new !== undefined) rejectLocalValues(relation, columns, change.new)
     for (const column of columns)
       for (const row of [change.old, change.new]) {
         if (this.#examinedLength > examinedLengthMax) return

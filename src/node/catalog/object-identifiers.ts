@@ -11,13 +11,15 @@ export const identifierTypes: readonly number[] = [24, 2202, 2203, 2204, 2205, 2
 /** The types whose text contains names: those above, and aclitem. */
 export const namingTypes: readonly number[] = [...identifierTypes, 1033]
 const arrayTypes: readonly number[] = [1008, 2207, 2208, 2209, 2210, 2211, 3735, 3770, 4090, 4097, 4192, 1034]
-const builtInTypes: ReadonlySet<number> = new Set([...namingTypes, ...arrayTypes])
+/** The OIDs of tid and tid[]. Only release 0.5.0 could create a column of these types. */
+const tidTypes: readonly number[] = [27, 1010]
+const builtInTypes: ReadonlySet<number> = new Set([...namingTypes, ...arrayTypes, ...tidTypes])
 
 /** Types from this OID on are not predefined. They include the row types of system views. */
 export const firstDerivedType = 10_000
 
 /**
- * Returns the positions of the columns whose values can contain names.
+ * Returns the positions of the columns whose values can contain names or ctids.
  * @param containsNames decides for a type that is not predefined
  */
 export const identifierColumns = ({ columns }: Relation, containsNames: (type: number) => boolean): number[] => {
@@ -31,16 +33,24 @@ const temporarySchema = /(?:^|[{([,"])pg_(?:toast_)?temp_\d+\b/
 
 /**
  * @param columnIndexes the result of {@link identifierColumns}
- * @throws AllwriteError unsupported if the row names a temporary object, which other nodes could not look up
+ * @throws AllwriteError unsupported if the row names a temporary object, which other nodes could not look up, or stores a
+ * ctid, which would find another row there
  */
-export const rejectTemporaryNames = (
+export const rejectLocalValues = (
   relation: Relation,
   columnIndexes: readonly number[],
   row: readonly Value[],
 ): void => {
   for (const columnIndex of columnIndexes) {
-    if (!temporarySchema.test(Buffer.from(row[columnIndex] ?? []).toString('utf8'))) continue
+    const value = Buffer.from(row[columnIndex] ?? []).toString('utf8')
+    const isTid = value !== '' && tidTypes.includes(relation.columns[columnIndex]?.typeOid ?? 0)
+    if (!isTid && !temporarySchema.test(value)) continue
     const column = `${relation.schema}.${relation.name}.${relation.columns[columnIndex]?.name}`
+    if (isTid)
+      throw new AllwriteError('unsupported', `a tid in column ${column} is not supported in a cluster`, {
+        detail: 'Each node stores its rows at its own positions.',
+        hint: 'Change the type of the column to text.',
+      })
     throw new AllwriteError('unsupported', `a temporary object in column ${column} is not supported in a cluster`, {
       detail: 'The object does not exist on other nodes.',
       hint: 'Store its name as text, or its OID as oid.',

@@ -1,6 +1,6 @@
 // test:full only: it starts a server several times.
 import assert from 'node:assert/strict'
-import { mkdirSync, rmSync } from 'node:fs'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import pg from 'pg'
@@ -37,25 +37,18 @@ async function nextXid(sql = '', mode: StopMode = 'fast'): Promise<number> {
   }
 }
 
-function separate(node: number): Promise<number> {
-  const nodeDir = join(folder.path, `n${node}`)
-  mkdirSync(nodeDir, { recursive: true })
-  return separateRowIdentifiers(binaries, dataDir, { node: nodeId(node), nodeDir })
-}
+const separate = (node: number): Promise<void> => separateRowIdentifiers(binaries, dataDir, nodeId(node))
 
 const isSkip = (from: number, to: number) => to - from > 2 ** 20
 const needsRow = `do $$ begin assert (select count(*) from kept) = 1; end $$`
 
-test('a copy skips transaction IDs once and keeps its rows, and each rebuild of a node gets another mark', async () => {
+test('a copy skips transaction IDs once and keeps its rows', async () => {
   const first = await nextXid('create table kept as select 1')
-  const mark = await separate(1)
+  await separate(1)
   const second = await nextXid(needsRow)
   assert.ok(isSkip(first, second))
-  assert.equal(await separate(1), mark)
+  await separate(1)
   assert.equal(await nextXid(), second + 1)
-  const marks = new Set([mark])
-  for (const node of [2, 1, 2, 1]) marks.add(await separate(node))
-  assert.equal(marks.size, 5)
 })
 
 test('a server that needs its WAL keeps its IDs until a later start', async () => {

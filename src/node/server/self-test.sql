@@ -117,11 +117,10 @@ INSERT INTO t VALUES (1), (1) ON CONFLICT (id) DO NOTHING;
 DO $$ BEGIN ASSERT (SELECT string_agg(w::text, '') FROM w) = '(1,B)'; END $$;
 
 -- ### replace the input and output functions of tid
--- allwrite.use_ctid_marks() makes this edit, unless a table stores a tid.
-UPDATE pg_type SET typinput = 'allwrite.tid_in'::regproc, typoutput = 'allwrite.tid_out'::regproc,
-       typreceive = 'allwrite.tid_recv'::regproc, typsend = 'allwrite.tid_send'::regproc WHERE oid = 'tid'::regtype;
+DELETE FROM allwrite.ctid_mark;
+INSERT INTO allwrite.ctid_mark VALUES (1);
+SELECT allwrite.use_ctid_marks();
 SET LOCAL allwrite.exact_output = off;
-SET LOCAL allwrite.ctid_mark = 1;
 CREATE UNLOGGED TABLE t (id int);
 INSERT INTO t VALUES (7), (8);
 DO $$ BEGIN

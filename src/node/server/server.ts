@@ -10,6 +10,7 @@ import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import pg from 'pg'
 import { AllwriteError, assert } from '../../core/errors.ts'
+import type { NodeId } from '../../core/ids.ts'
 import {
   configure,
   copyDataDir,
@@ -34,7 +35,7 @@ import { excludedOrigins } from '../catalog/install.ts'
 import { agentRole } from '../catalog/agent-role.ts'
 import { setAgentPassword } from './agent-password.ts'
 import { rollBackLeftovers } from './prepared-transactions.ts'
-import { separateRowIdentifiers, type DataOwner } from './row-identifiers.ts'
+import { separateRowIdentifiers } from './row-identifiers.ts'
 
 export { agentRole }
 
@@ -84,7 +85,7 @@ export interface ServerOptions {
   /** Receives -1 before a reload changes the settings of running sessions, and a new positive number after it. */
   readonly onSettingsVersion?: (version: number) => void
   /** Set if the server will serve this node's clients. */
-  readonly owner?: DataOwner
+  readonly owner?: NodeId
   /** Settings in addition to those of every node's server. */
   readonly settings?: Readonly<Record<string, string>>
   readonly onExit: () => void
@@ -238,7 +239,7 @@ export const startServer = async (options: ServerOptions): Promise<LocalServer> 
     assert(options.templateDir !== null, 'a node without a template already has a copy of a donor')
     await copyDataDir(options.templateDir, options.dataDir, { fsync: options.fsync })
   }
-  const mark = options.owner && (await separateRowIdentifiers(binaries, options.dataDir, options.owner))
+  if (options.owner !== undefined) await separateRowIdentifiers(binaries, options.dataDir, options.owner)
   const writeSettings = (settings: readonly Setting[]): string =>
     configure(options.dataDir, settings, { memory: machineMemoryBytes(), nodes: options.nodesHere })
   const started = await startWithFallback(options, async (settings) => {
@@ -251,7 +252,6 @@ export const startServer = async (options: ServerOptions): Promise<LocalServer> 
       settings: {
         ...settingsOf({ ...options, sessionsMax }),
         ...options.settings,
-        ...(mark === undefined ? {} : { 'allwrite.ctid_mark': String(mark) }),
         config_file: writeSettings(settings),
       },
       logFile: options.logFile,

@@ -120,6 +120,37 @@ test('a ctid finds its row on its own node, and is rejected on another one, as t
   assert.deepEqual(await there('select count(*)::int from note'), [3])
 })
 
+test('a ctid without its mark is rejected once another node has returned ctids, but a range bound is not', async () => {
+  await bench.setUp('create table parsed as select generate_series(1, 3) as n')
+  const [here, there] = [askOn(await bench.on(1)), askOn(await bench.on(2))]
+  await here('select ctid from parsed')
+  const [place] = await there('select ctid::text::point::text from parsed where n = 2')
+  assert.equal(place, '(0,2)')
+  await assertAllEqual(bench.cluster())
+  for (const condition of ['ctid = $1', 'ctid > $1', 'ctid::text = $1'])
+    await assert.rejects(here(`delete from parsed where ${condition}`, place), { code: '55000', hint: /ctid_marks/ })
+  assert.deepEqual(await here(`select n from parsed where ctid between '(0,0)' and '(9,65535)'`), [1, 2, 3])
+  const unchecked = `set local allwrite.ctid_marks = off; select ctid from parsed where ctid = '(0,2)'`
+  assert.deepEqual(await here(unchecked), ['(0,2)'])
+})
+
+slowTest('a node takes its mark under an old snapshot, and in a parallel worker', async () => {
+  await bench.setUp('create table scanned as select 1 as n')
+  const places: unknown[] = []
+  for (const [node, setting] of [
+    [3, 'transaction_read_only'],
+    [4, 'debug_parallel_query'],
+  ] as const) {
+    const ask = askOn(await bench.on(node))
+    await ask(`begin isolation level repeatable read; set local ${setting} = on; select from scanned`)
+    const [place] = await ask(`select format('%s', ctid) from scanned`)
+    assert.deepEqual(await ask('select n from scanned where ctid = $1', place), [1])
+    await ask('commit')
+    places.push(place)
+  }
+  assert.equal(new Set([...places, '(0,1)']).size, 3)
+})
+
 test('a permanent table stores a ctid only as text, which another node then rejects', async () => {
   await bench.setUp('create table item as select 1 as n', 'create type spot as (at tid[])')
   const [here, there] = [askOn(await bench.on(1)), askOn(await bench.on(2))]

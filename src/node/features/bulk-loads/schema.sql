@@ -126,7 +126,7 @@ BEGIN
   RETURN NOT EXISTS (SELECT FROM unnest(tables) t WHERE NOT allwrite.is_loadable(t) OR allwrite.may_run_code(t, defaults))
      AND NOT EXISTS (
        SELECT FROM pg_type t WHERE t.oid = ANY (allwrite.contained_types(ARRAY(SELECT a.atttypid FROM pg_attribute a WHERE a.attrelid = target AND a.attnum > 0)))
-          AND t.oid < 16384 AND t.typname ~ '^(reg|aclitem$|money$)')
+          AND t.oid < 16384 AND t.typname ~ '^(reg|aclitem$|money$|tid$)')
      -- The other nodes load stored generated columns as ordinary ones, so their slots would send values that the publication omits.
      AND NOT (EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attgenerated = 's' AND NOT a.attisdropped)
               AND EXISTS (SELECT FROM pg_publication p WHERE p.pubname <> 'allwrite' AND p.pubinsert AND p.pubgencols <> 's'));

@@ -40,8 +40,8 @@ BEGIN
       FROM wal w WHERE w.record_type = 'COMMIT')
   SELECT array_agg(w.place), array_agg(t.origin) INTO places, origins
     FROM theirs t JOIN (
-      SELECT w.xid, format('(%s,%s)', substring(w.block_ref FROM '^blkref #0: rel \d+/\d+/' || file || ' fork main blk (\d+)'),
-               substring(w.description FROM '\m(?:new_)?off: (\d+)'))::tid AS place
+      SELECT w.xid, tidin(textout(format('(%s,%s)', substring(w.block_ref FROM '^blkref #0: rel \d+/\d+/' || file || ' fork main blk (\d+)'),
+               substring(w.description FROM '\m(?:new_)?off: (\d+)')))) AS place
         FROM wal w WHERE w.record_type ~ '^(INSERT|UPDATE|HOT_UPDATE)' AND w.block_ref ~ ('^blkref #0: rel \d+/\d+/' || file || ' fork main')) w ON w.xid = t.xid
    WHERE t.origin > known;
   IF places IS NULL THEN RETURN; END IF;
