@@ -416,3 +416,10 @@ test('a view of a sequence is not below a value that another node took from its 
   assert.equal(await outcomeOf(read()), '40001')
   assert(Number(await read()) >= taken)
 })
+
+test('a node’s values ascend although dynamic SQL has taken the first of them', { skip }, async () => {
+  await bench.setUp(computedCode, 'create sequence rising', `select nextval('rising')`)
+  const second = await bench.on(2)
+  const taken = Number(await valueOf(second, computed(`select nextval('rising')`)))
+  assert(Number(await valueOf(second, `nextval('rising')`)) > taken)
+})

@@ -3,12 +3,12 @@
  * outside the server: the output functions of tid add the mark, and the input functions remove it or reject it. All
  * expressions work on the server's own values (ADR 115).
  *
- * A server takes the database's next mark when it first prints a ctid, and again after a crash (marks.ts). Only the items
- * of a heap page, 1 to 291, get a mark. Such an input without one is valid only if no other server has taken a mark.
+ * A server takes the database's next mark when it first prints a ctid, and again after a crash (marks.ts). Only the
+ * items of a heap page, 1 to 291, get a mark. Such an input without one is valid only if no other server has a mark.
  *
  * - In text, the mark is a number of leading zeros, so every parser still reads the right numbers.
- * - The binary form has no such room. Mark m moves the item to the 300 numbers after 10272 + 300 m, so there are 180. The
- *   usual bounds of a range are outside all of these: 0, anything up to 10000, 32767 and 65535.
+ * - The binary form has no such room. Mark m moves the item to the 300 numbers after 10272 + 300 m, so there are 180.
+ *   The usual bounds of a range are outside all of these: 0, anything up to 10000, 32767 and 65535.
  *
  * capture/exact-output.sql explains the type "printed", and why an output function is a VOLATILE subquery in SQL.
  */
@@ -43,8 +43,8 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.publish_mark() FROM PUBLIC;
 
--- Returns how many marks the database's servers have taken. Release 0.5.0 must be able to apply the counter, so it is the
--- row of node 0 in an existing table of counters.
+-- Returns how many marks the database's servers have taken. Release 0.5.0 must be able to apply the counter, so it is
+-- the row of node 0 in an existing table of counters.
 CREATE OR REPLACE FUNCTION allwrite.taken_marks() RETURNS bigint
 LANGUAGE plpgsql STABLE PARALLEL SAFE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 AS $$ BEGIN RETURN coalesce((SELECT b.beats FROM allwrite.lock_beat b WHERE b.node = 0), 0); END $$;
@@ -100,7 +100,8 @@ LANGUAGE sql STABLE PARALLEL SAFE RETURN allwrite.uses_marks() AND allwrite.item
 
 CREATE OR REPLACE FUNCTION allwrite.marked_text(place tid, mark integer) RETURNS text
 LANGUAGE sql STABLE PARALLEL SAFE
-RETURN '(' || repeat('0', mark / 15) || replace(substr(allwrite.plain_ctid(place), 2), ',', ',' || repeat('0', 1 + mark % 15));
+RETURN '(' || repeat('0', mark / 15)
+  || replace(substr(allwrite.plain_ctid(place), 2), ',', ',' || repeat('0', 1 + mark % 15));
 
 CREATE OR REPLACE FUNCTION allwrite.reject_ctid(place tid) RETURNS tid
 LANGUAGE plpgsql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
@@ -122,8 +123,9 @@ BEGIN
   IF context ~ '(?n)^(column .* of foreign table|whole-row reference to foreign table) "' THEN RETURN place; END IF;
   RAISE EXCEPTION 'ctid "%" may have been read on another node', textin(tidout(place))
     USING ERRCODE = 'object_not_in_prerequisite_state',
-          DETAIL = 'It lacks the leading zeros that identify its node, and several nodes have returned ctids of this database.',
-          HINT = 'Pass a ctid back exactly as it was returned. To accept the risk of finding another row, set allwrite.ctid_marks to off.';
+          DETAIL = 'It lacks the leading zeros that identify its node, and several nodes have returned ctids.',
+          HINT = 'Pass a ctid back exactly as it was returned. '
+            'To accept the risk of finding another row, set allwrite.ctid_marks to off.';
 END $$;
 
 CREATE OR REPLACE FUNCTION allwrite.unmarked(place tid) RETURNS tid

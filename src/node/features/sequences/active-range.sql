@@ -167,7 +167,8 @@ END $$;
 REVOKE ALL ON FUNCTION allwrite.give_range(text) FROM PUBLIC;
 
 -- Makes a range from another node this node's active range. Returns false if the sequence has since been restarted, or
--- if an open local transaction has allocated from the node's own share.
+-- if an open local transaction has allocated from the node's own share. It also does if the values would descend,
+-- because this node has already allocated a later one from its share.
 DROP FUNCTION IF EXISTS allwrite.take_range(text, integer, bigint, boolean, bigint);
 CREATE OR REPLACE FUNCTION allwrite.take_range(sequence_name text, given_epoch integer, given_stands bigint, given_called boolean, last bigint, given_leads boolean) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '20ms' AS $$
@@ -180,6 +181,9 @@ BEGIN
      OR held.filenode IS DISTINCT FROM (SELECT c.relfilenode FROM pg_class c WHERE c.oid = held.sequence) THEN RETURN false; END IF;
   PERFORM allwrite.lock_sequence(held.sequence);
   EXECUTE format('SELECT last_value, is_called FROM %s', held.sequence::regclass) INTO position, called;
+  IF called AND held.low <> held.high AND (position::numeric - given_stands) * declared.increment > 0 THEN
+    RETURN false;
+  END IF;
   PERFORM allwrite.remember_issued(held, declared);
   PERFORM allwrite.move_range(held.sequence, given_stands, given_called, last, declared);
   UPDATE allwrite.range g SET runs = 'here', leads = given_leads, kept_low = own.low, kept_high = CASE WHEN own.low IS NOT NULL THEN held.high END

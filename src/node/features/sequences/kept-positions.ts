@@ -12,7 +12,7 @@
  *
  * @module
  */
-import { lockNotAvailable, prepareRange, type MoveOptions } from './setval-upcall.ts'
+import { lockNotAvailable, prepareRange, type MoveOptions } from './prepare-range.ts'
 
 /** A sequence as its transaction saw it just before the setval(). */
 interface Kept {

@@ -301,7 +301,8 @@ BEGIN
     ELSIF declared.next BETWEEN declared.user_min AND declared.user_max THEN
       -- Skip the values that other nodes have leased. The file is new, so a rollback also undoes this. A setval() under
       -- a savepoint may have moved further.
-      IF (declared.next - position) * step > 0 THEN PERFORM allwrite.raw_setval(s.oid, declared.next::bigint, false); END IF;
+      IF (declared.next - position) * step > 0
+        THEN PERFORM allwrite.raw_setval(s.oid, declared.next::bigint, false); END IF;
     ELSE
       PERFORM allwrite.raw_setval(s.oid, CASE WHEN declared.increment > 0 THEN declared.user_max ELSE declared.user_min END, true);
     END IF;

@@ -60,7 +60,7 @@ BEGIN
 END $$;
 
 -- Fails unless the file shows the cluster's position or, if the active range is here, a later one.
--- has_read: the statement has already run. The error then names the sequence, so that the agent prepares it for a retry.
+-- has_read: the statement has already run. The error then names the sequence, which the agent prepares for a retry.
 CREATE OR REPLACE FUNCTION allwrite.check_file(target oid, has_read boolean) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE own record := allwrite.raw_pg_get_sequence_data(target); shared record; held record; latest bigint;
@@ -90,9 +90,12 @@ DECLARE
 BEGIN
   IF has_counts AND (CASE WHEN wanted IS NOT NULL THEN pg_stat_get_xact_numscans(wanted) = 0
     WHEN pg_relation_size('pg_sequence_here') > scanned_bytes_max THEN false
-    ELSE NOT EXISTS (SELECT FROM pg_sequence_here s WHERE pg_stat_get_xact_numscans(s.seqrelid) > 0) END) THEN RETURN; END IF;
+    ELSE NOT EXISTS (SELECT FROM pg_sequence_here s WHERE pg_stat_get_xact_numscans(s.seqrelid) > 0) END) THEN
+    RETURN;
+  END IF;
   PERFORM allwrite.check_file(l.relation, true) FROM pg_lock_status() l
-    WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.mode = 'AccessShareLock' AND l.relation = coalesce(wanted, l.relation)
+    WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.mode = 'AccessShareLock'
+      AND l.relation = coalesce(wanted, l.relation)
       AND (NOT has_counts OR pg_stat_get_xact_numscans(l.relation) > 0)
       AND l.relation::text <> ALL (string_to_array(coalesce(current_setting('allwrite.accepted_scans', true), ''), ' '))
       AND EXISTS (SELECT FROM pg_sequence_here s WHERE s.seqrelid = l.relation OFFSET 0);
