@@ -6,7 +6,7 @@ import { withClient } from '#testing/client.ts'
 import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
-import { fieldsOf, outcomeOf } from '#testing/errors.ts'
+import { outcomeOf } from '#testing/errors.ts'
 import { startPlainServer } from '#testing/plain-server.ts'
 import { until, untilSucceeds } from '#testing/wait.ts'
 import { useSharedCluster } from '../../system/rules-cluster.ts'
@@ -188,6 +188,20 @@ test('a waiting session and another node continue after a setval() whose DDL is 
   })
   for (const node of [2, 3]) assert(Number(await valueOf(await bench.on(node), `nextval('awaited')`)) > 9_000_001)
 })
+
+test(
+  'after a rollback to a savepoint, nextval() fails instead of returning a value before the setval()',
+  { skip },
+  () =>
+    withSessions(async (one, other) => {
+      await one.query('create table saved (id serial, note text)')
+      await one.query(`begin; alter table saved alter note type varchar; savepoint early;
+      select setval('saved_id_seq', 9000000); rollback to early`)
+      assert.equal(await outcomeOf(one.query(`select nextval('saved_id_seq')`)), '40001')
+      await one.query('rollback')
+      assert.equal(await valueOf(other, `nextval('saved_id_seq')`), '9000001')
+    }),
+)
 
 test('setval() does not fail beside DDL that conflicts with all writers', { skip }, () =>
   withSessions(async (one, other) => {
@@ -377,14 +391,10 @@ test('a computed query never shows the position of its own node instead of the c
   })) {
     await bench.setUp(`create sequence ${name}`, `select setval('${name}', 77)`)
     const sql = run(computed(`select last_value from ${name}`))
-    const shown = await until(`n2 reads ${name}`, () =>
-      bench.withClient(2, (client) =>
-        client.query<unknown[]>({ text: sql, rowMode: 'array' }).then(
-          (results) => Number([results].flat().flatMap(({ rows }) => rows)[0]?.[0]),
-          (error: unknown) => void assert.match(fieldsOf(error).code, /^(?:40001|0A000)$/),
-        ),
-      ),
+    const results = await untilSucceeds(`n2 reads ${name}`, () =>
+      bench.withClient(2, (client) => client.query<unknown[]>({ text: sql, rowMode: 'array' })),
     )
+    const shown = Number([results].flat().flatMap(({ rows }) => rows)[0]?.[0])
     // A node that responds too late keeps the range, and the reader moves past it. Its own share would begin at 65,537.
     assert(shown === 77 || shown > 65_537, `${name}: ${shown}`)
   }

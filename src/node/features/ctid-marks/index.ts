@@ -5,6 +5,7 @@ import { ctidComparisons } from './statement.ts'
 
 export const ctidMarks: Feature = {
   sql: sqlFile('features/ctid-marks/schema.sql', { upcallSqlState }),
+  settings: { 'allwrite.ctid_marks': 'on' },
   serve: serveMarks,
   statements: ctidComparisons,
   resetSql: 'SELECT allwrite.use_ctid_marks()',

@@ -49,12 +49,13 @@ CREATE OR REPLACE FUNCTION allwrite.taken_marks() RETURNS bigint
 LANGUAGE plpgsql STABLE PARALLEL SAFE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 AS $$ BEGIN RETURN coalesce((SELECT b.beats FROM allwrite.lock_beat b WHERE b.node = 0), 0); END $$;
 
+-- The setting is undefined on a server whose agent cannot take a mark, as after a downgrade.
 -- postgres_fdw passes a ctid back within the transaction that has read it, and cannot keep a mark.
 CREATE OR REPLACE FUNCTION allwrite.uses_marks() RETURNS boolean
 LANGUAGE sql STABLE PARALLEL SAFE
 RETURN CASE WHEN session_user = 'allwrite' THEN coalesce(current_setting('allwrite.exact_output', true) = 'off', false)
             ELSE NOT allwrite.wants_exact_output() AND current_setting('application_name') <> 'postgres_fdw'
-              AND current_setting('allwrite.ctid_marks', true) IS DISTINCT FROM 'off' END;
+              AND coalesce(current_setting('allwrite.ctid_marks', true) <> 'off', false) END;
 
 -- Like published_mark(), but first processes the invalidations, which a backend does whenever it acquires a new lock.
 CREATE OR REPLACE FUNCTION allwrite.latest_mark() RETURNS integer

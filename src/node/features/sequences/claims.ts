@@ -58,6 +58,10 @@ interface Use {
 }
 
 const activateSql = `UPDATE allwrite.range SET runs = 'here' WHERE name = $1 AND runs <> 'here'`
+/** Finds a client's open transaction that may have read the position before the move. Its check must still fail (reading/scans.sql). */
+const readersSql = `SELECT FROM allwrite.range g JOIN pg_lock_status() l ON l.relation = g.sequence, pg_stat_get_activity(l.pid) a
+  WHERE g.name = $1 AND g.runs <> 'here' AND l.mode = 'AccessShareLock' AND a.usesysid <> 'allwrite'::regrole
+    AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())`
 /** If few values are left, the node has not moved, and the other nodes must go on using theirs. */
 const publishSql = `UPDATE allwrite.sequence SET home = $2, shares = 0 WHERE name = $1 AND (SELECT available FROM allwrite.range_use WHERE name = $1)`
 
@@ -81,6 +85,7 @@ export const createClaims = (options: ClaimsOptions): Claims => {
     const use = useOf(name)
     const sinceMs = now() - use.claimedMs
     if (sinceMs < use.backoffMs || !(await options.advance(name))) return false
+    if ((await query(readersSql, [name])).length > 0) return false
     const recurs = sinceMs < Math.max(60_000, 4 * use.backoffMs)
     use.backoffMs = recurs ? Math.min(backoffMsMax, 2 * use.backoffMs) : checkEveryMs
     use.claimedMs = now()

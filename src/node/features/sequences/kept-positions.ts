@@ -61,7 +61,9 @@ export const createKeptPositions = (
   options: MoveOptions & { readonly onError: (error: unknown) => void },
 ): KeptPositions => {
   const { query } = options
-  const all = new Set<Kept>()
+  /** A loop with an exception block may set one sequence many times, and only its first entry counts. */
+  const all = new Map<string, Kept>()
+  const keyOf = ({ xid, sequence, filenode, epoch }: Kept): string => [xid, sequence, filenode, epoch].join()
   let settling: Promise<void> = Promise.resolve()
   let next: Promise<void> | undefined
 
@@ -71,15 +73,15 @@ export const createKeptPositions = (
 
   const moveEnded = async (): Promise<void> => {
     next = undefined
-    const ended = new Set((await query(endedSql, [[...all].map(({ xid }) => xid)])).map(({ xid }) => xid))
-    for (const kept of [...all].filter(({ xid }) => ended.has(xid)))
-      await moveRange(options, kept).then(() => all.delete(kept), onError)
+    const ended = new Set((await query(endedSql, [[...all.values()].map(({ xid }) => xid)])).map(({ xid }) => xid))
+    for (const kept of [...all.values()].filter(({ xid }) => ended.has(xid)))
+      await moveRange(options, kept).then(() => all.delete(keyOf(kept)), onError)
   }
 
   return {
-    add: (kept) => void all.add(kept),
+    add: (kept) => void all.getOrInsert(keyOf(kept), kept),
     has: async (name) =>
-      all.size > 0 && (await query(hasSql, [name, [...all].map(({ sequence }) => sequence)])).length > 0,
+      all.size > 0 && (await query(hasSql, [name, [...all.values()].map(({ sequence }) => sequence)])).length > 0,
     settle: () => (all.size === 0 ? settling : (next ??= settling = settling.then(moveEnded).catch(onError))),
   }
 }
