@@ -18,7 +18,7 @@ import { createUnusedValues, type UnusedValues } from './unused-values.ts'
 import { headroomUpcall, createHeadroomHandler } from './headroom.ts'
 import { positionsUpcall, servePositions, type Positions } from './reading/positions.ts'
 import { createKeptPositions, voidStrayRangesSql, type KeptPositions } from './kept-positions.ts'
-import { keepUpcall, setvalUpcall, createSetvalHandler } from './setval-upcall.ts'
+import { setvalUpcall, createSetvalHandler } from './setval-upcall.ts'
 import {
   moveBuiltinSql,
   sqlFile,
@@ -200,7 +200,7 @@ export const sequences: Feature = {
       allocationPattern: allocationPattern('postgresql'),
       everySequence,
     }),
-    sqlFile('features/sequences/setval.sql', { aboutSetval: setvalUpcall, aboutKeeping: keepUpcall }),
+    sqlFile('features/sequences/setval.sql', { aboutSetval: setvalUpcall }),
     sqlFile('features/sequences/headroom.sql', { aboutRoom: headroomUpcall }),
     sqlFile('features/sequences/views.sql'),
   ].join('\n'),

@@ -7,7 +7,7 @@
  * 2. The range stays as it is until the backend has set the position or has failed. That does not depend on its client.
  * 3. If the backend fails before it sets the position, the sequence goes on from the old position or after a gap.
  *
- * A transaction that has altered the sequence makes another upcall, which kept-positions.ts handles.
+ * A transaction that has altered the sequence makes the upcall `setval keep`, which kept-positions.ts handles.
  *
  * @module
  */
@@ -25,7 +25,6 @@ import { lockNotAvailable, prepareRange, type Move, type MoveOptions } from './p
 
 /** The first word of a setval() upcall. */
 export const setvalUpcall = 'setval'
-export const keepUpcall = 'keep-position'
 
 /** While uncommitted DDL has locked the range's row, the pause between attempts grows by this step, up to the maximum. */
 const retryStepMs = 200
@@ -102,7 +101,7 @@ export const createSetvalHandler = (pid: number, options: SetvalOptions): Sessio
     latest = upcall
     rangeSwitches.asking.add(pid)
     try {
-      await (asked.about === keepUpcall ? keep : set)(asked.words, upcall)
+      await (asked.words[0] === 'keep' ? keep(asked.words.slice(1), upcall) : set(asked.words, upcall))
     } catch (error) {
       onError(error)
     } finally {
@@ -114,7 +113,7 @@ export const createSetvalHandler = (pid: number, options: SetvalOptions): Sessio
   return {
     handleNotice(notice) {
       const parsed = parseUpcallNotice(notice)
-      if (parsed?.kind !== 'ask' || ![setvalUpcall, keepUpcall].includes(parsed.asked.about)) return false
+      if (parsed?.kind !== 'ask' || parsed.asked.about !== setvalUpcall) return false
       ask(parsed.asked).catch(onLost)
       return true
     },

@@ -100,7 +100,7 @@ BEGIN
     SELECT concat_ws(' ', g.sequence, d.last_value, d.is_called::text, g.filenode, q.epoch) INTO STRICT before
       FROM allwrite.range g JOIN allwrite.sequence q USING (name), allwrite.raw_pg_get_sequence_data(target) d
      WHERE g.sequence = target;
-    IF NOT allwrite.ask_agent(concat_ws(' ', '@aboutKeeping@', allwrite.raw_pg_current_xact_id(), before)) THEN
+    IF NOT allwrite.ask_agent(concat_ws(' ', '@aboutSetval@ keep', allwrite.raw_pg_current_xact_id(), before)) THEN
       PERFORM allwrite.fail_setval(target);
     END IF;
     -- settle_sequences() recognizes a restart by a change of the file.
