@@ -73,6 +73,7 @@ export const createLockSession = (
   let conditions: readonly Condition[] = []
   /** Cleans up after the current upcall. */
   let forget: (() => void) | undefined
+  let resumed: { readonly word: string; readonly result: Promise<boolean> } | undefined
   const tracker = createUpcallTracker({ open, onLost: options.onLost, onOver: () => forget?.() })
 
   const becomeHolder = (): void => {
@@ -132,6 +133,20 @@ export const createLockSession = (
     if (lock.confirmations.has(confirmation)) kick()
   }
 
+  /** If a cancel has interrupted the same request, the locks may already list this connection instead of the previous ones. */
+  const resume = (word: string, own: string): Promise<boolean> => {
+    const claim = parseClaim(word)
+    const earlier = resumed?.word === word ? resumed.result : Promise.resolve(false)
+    const result = earlier.then((isListed) =>
+      options.takeOver([isListed ? { ...claim, connections: new Set([own]) } : claim], {
+        node: options.node,
+        connection: own,
+      }),
+    )
+    resumed = { word, result }
+    return result
+  }
+
   const ask = async (asked: UpcallRequest): Promise<void> => {
     const { about, words } = asked
     const upcall = await tracker.begin(asked)
@@ -142,7 +157,7 @@ export const createLockSession = (
     if (about === 'park') return upcall.answer(await options.takeOver(words.map(parseClaim), { node: parkedHolder }))
     if (connection === undefined) return upcall.answer(false)
     becomeHolder()
-    upcall.answer(await options.takeOver(words.map(parseClaim), { node: options.node, connection }))
+    upcall.answer(await resume(words.join(), connection))
   }
 
   return {

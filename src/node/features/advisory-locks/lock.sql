@@ -4,7 +4,7 @@
  */
 
 CREATE OR REPLACE FUNCTION pg_catalog.@name@(@args@) RETURNS @type@
-LANGUAGE plpgsql VOLATILE STRICT PARALLEL RESTRICTED SECURITY DEFINER AS $$
+LANGUAGE plpgsql VOLATILE STRICT PARALLEL RESTRICTED SECURITY DEFINER @settings@ AS $$
 DECLARE
   guard pg_catalog.int8;
   granted boolean;

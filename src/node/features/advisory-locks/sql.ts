@@ -30,8 +30,9 @@ const lockFunctions = ['', 'xact_'].flatMap((until) =>
             shared: String(mode !== ''),
             sessionLevel: String(until === ''),
             ...(tries
-              ? { type: 'boolean', success: '', result: 'taken' }
-              : { type: 'void', success: 'IS NOT NULL', result: '' }),
+              ? // The backend waits for its agent's response as for a lock.
+                { type: 'boolean', success: '', result: 'taken', settings: 'SET lock_timeout = 0' }
+              : { type: 'void', success: 'IS NOT NULL', result: '', settings: '' }),
           })
         )
       }),

@@ -10,17 +10,20 @@ END $$;
 
 -- The backend acquires the server's locks first, so that the node's waiters queue behind it. The timeout covers a
 -- previous backend on this server that is still exiting. Each lock is `space:key:shared`, and is acquired `counts`
--- times.
+-- times. A cancel does not undo that, so a repeated call starts from zero. Its transaction holds the locks meanwhile.
 CREATE OR REPLACE FUNCTION allwrite.resume_locks(connections text, locks text[], counts integer[]) RETURNS void
 LANGUAGE plpgsql VOLATILE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '3s' AS $$
-DECLARE one record;
+DECLARE one record; scope text;
 BEGIN
   IF session_user <> 'allwrite' THEN
-    FOR one IN SELECT string_to_array(l.name, ':') AS part, l.count FROM unnest(locks, counts) l (name, count) LOOP
-      EXECUTE format('SELECT count(allwrite.raw_pg_advisory_lock%s(%s)) FROM (SELECT generate_series(1, $2))',
-        CASE WHEN one.part[3]::boolean THEN '_shared' END,
-        CASE one.part[1] WHEN '1' THEN '$1' ELSE '($1 >> 32)::integer, $1::bit(32)::integer' END)
-        USING one.part[2]::bigint, one.count;
+    FOREACH scope IN ARRAY '{_xact,""}'::text[] LOOP
+      FOR one IN SELECT string_to_array(l.name, ':') AS part, l.count FROM unnest(locks, counts) l (name, count) LOOP
+        EXECUTE format('SELECT count(allwrite.raw_pg_advisory%s_lock%s(%s)) FROM (SELECT generate_series(1, $2))',
+          scope, CASE WHEN one.part[3]::boolean THEN '_shared' END,
+          CASE one.part[1] WHEN '1' THEN '$1' ELSE '($1 >> 32)::integer, $1::bit(32)::integer' END)
+          USING one.part[2]::bigint, CASE scope WHEN '' THEN one.count ELSE 1 END;
+      END LOOP;
+      IF scope <> '' THEN PERFORM allwrite.raw_pg_advisory_unlock_all(); END IF;
     END LOOP;
     IF allwrite.ask_agent(format('resume %s=%s', connections, array_to_string(locks, ','))) THEN RETURN; END IF;
     PERFORM allwrite.raw_pg_advisory_unlock_all();
