@@ -1,5 +1,8 @@
 /** However opaque code changes a pooled session, its client keeps the change and no other client gets it (G29). */
 import assert from 'node:assert/strict'
+import { copyFile, rm } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { Client, type Connection } from 'pg'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
@@ -277,6 +280,27 @@ test('state that cannot move stays with its client', { skip }, async (context) =
     })
   }
 })
+
+test(
+  'a backend that has run an IMMUTABLE function of an unknown library serves no other client',
+  { skip },
+  async (context) => {
+    const library = join(tmpdir(), `unknown_${process.pid}.so`)
+    const directory = (await admin.query("SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'")).rows[0].setting
+    await copyFile(join(String(directory), 'fuzzystrmatch.so'), library)
+    context.after(() => admin.query('DROP FUNCTION labelled CASCADE').finally(() => rm(library)))
+    await admin.query(`CREATE FUNCTION labelled(text) RETURNS text LANGUAGE c IMMUTABLE STRICT AS '${library}', 'soundex';
+    CREATE OPERATOR @@@@ (RIGHTARG = text, FUNCTION = labelled)`)
+    const loaded = "SELECT count(*)::int FROM pg_get_loaded_modules() WHERE file_name ^@ 'unknown_'"
+    for (const call of ["SELECT labelled('a')", "SELECT @@@@ 'a'"]) {
+      await using first = await connect(narrow.url)
+      await first.value(call)
+      await first.client.end()
+      await using second = await connect(narrow.url)
+      assert.equal(await second.value(loaded), 0, call)
+    }
+  },
+)
 
 test('a role and an ordinary setting made by a function follow their client', { skip }, async () => {
   await using one = await connect(narrow.url)

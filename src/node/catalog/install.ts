@@ -20,7 +20,7 @@ import { permanentSecret, type ClusterSecrets } from '../../core/secrets.ts'
 import { exportDirectory, exportPrefix } from './bulk-loads.ts'
 import { releaseMembersSql } from './extension-members.ts'
 import { applyMark, hiddenWriteState } from './hidden-writes.ts'
-import { containedLibraries } from './sql/libraries.ts'
+import { containedLibraries, libraryPattern, statelessLibraries } from './sql/libraries.ts'
 import { identifierTypes } from './object-identifiers.ts'
 import { sqlFile } from './sql-file.ts'
 import { rawBuiltinsSql, moveBuiltinSql } from './sql/builtins.ts'
@@ -186,7 +186,10 @@ export const installSchema = async (
     sqlFile('catalog/sql/session/login.sql'),
     sqlFile('catalog/sql/session/custom-settings.sql'),
     sqlFile('catalog/sql/session/session-state.sql'),
-    sqlFile('catalog/sql/session/leftover-state.sql', { containedLibraries: containedLibraries.join() }),
+    sqlFile('catalog/sql/session/leftover-state.sql', {
+      containedLibraries: containedLibraries.join(),
+      statelessPattern: libraryPattern(statelessLibraries),
+    }),
     sqlFile('catalog/sql/session/movable-state.sql'),
     sqlFile('catalog/sql/session/unnamed-settings.sql'),
     sqlFile('catalog/sql/rebind-builtins.sql'),

@@ -17,6 +17,7 @@ import { createReachFinder, indirectCallsSql } from './code/reach.ts'
 import type { CatalogFacts } from './contract.ts'
 import { createNamedRelations, isDerivedType, relationsSql } from './named-relations.ts'
 import { isPortableBuiltin } from './node-state.ts'
+import { libraryPattern, statelessLibraries } from '../catalog/sql/libraries.ts'
 import {
   findTransactionEndingProcedures,
   lastName,
@@ -129,7 +130,7 @@ const typesSql = `
 
 /**
  * Computes the database-wide flags. Only a superuser can install C and internal functions, and those that implement
- * operators and casts run no SQL. Any user can build an operator or a domain on a built-in function with side effects.
+ * operators and casts run no SQL, but those of an unknown library may keep state. Any user can build an operator or a domain on a built-in function with side effects.
  */
 const flagsSql = (running: string): string => {
   const hasSideEffects = (oid: string): string => `EXISTS (SELECT FROM ${rowOf('pg_proc', `${oid}::pg_catalog.oid`)} f
@@ -139,7 +140,8 @@ const flagsSql = (running: string): string => {
   return `
   WITH code AS (
     SELECT p.oid FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_language l ON l.oid = p.prolang
-    WHERE p.oid >= 16384 AND (l.lanname NOT IN ('c', 'internal') OR p.provolatile = 'v')),
+    WHERE p.oid >= 16384 AND (l.lanname NOT IN ('c', 'internal') OR p.provolatile = 'v'
+      OR p.probin !~ '${libraryPattern(statelessLibraries)}')),
   types AS (
     SELECT EXISTS (SELECT FROM pg_catalog.pg_constraint k, pg_catalog.regexp_matches(k.conbin::text, ':funcid (\\d+)', 'g') m
                    WHERE k.contypid > 0 AND (m[1]::pg_catalog.oid >= 16384 OR ${hasSideEffects('m[1]')}))

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { containedLibraries } from '../../catalog/sql/libraries.ts'
+import { containedLibraries, libraryPattern } from '../../catalog/sql/libraries.ts'
 import { rowOf } from '../../catalog/lookups.ts'
 import { queriesOf, readProceduralBody, type FunctionBody } from './function-body.ts'
 import { summarizeSource, type CodeSummary } from './summary.ts'
@@ -41,7 +41,7 @@ export const definitionsSql = `
       AND t.tree !~ ':commandType [^1]|:hasForUpdate true|:rowMarks \\(|TABLESAMPLECLAUSE' END AS readable OFFSET 0) f,
     LATERAL (SELECT CASE WHEN n.nspname ~ '^(pg_allwrite|(allwrite|aws_(s3|lambda|commons))$)' OR n.nspname = 'pg_catalog' AND p.proowner = 10 THEN 'none'
       WHEN p.prokind = 'a' THEN 'none'
-      WHEN l.lanname = 'c' AND p.provolatile = 'v' AND p.probin !~ '(^|/)(${containedLibraries.join('|')})(-[0-9.]+)?$'
+      WHEN l.lanname = 'c' AND p.provolatile = 'v' AND p.probin !~ '${libraryPattern(containedLibraries)}'
         AND 'pg_catalog.internal'::pg_catalog.regtype <> ALL (p.proargtypes) THEN 'outside'
       WHEN l.lanname IN ('c', 'internal') THEN 'none'
       WHEN NOT l.lanpltrusted THEN 'outside'

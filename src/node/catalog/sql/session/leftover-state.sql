@@ -13,14 +13,14 @@ BEGIN
      WHERE l.locktype OPERATOR(pg_catalog.=) 'advisory' AND l.pid OPERATOR(pg_catalog.=) allwrite.raw_pg_backend_pid());
 END $$;
 
--- Returns true if the backend has loaded an unknown library with a volatile function that a statement can call.
+-- Returns true if the backend has loaded an unknown library with a function that a statement can call.
 CREATE OR REPLACE FUNCTION allwrite.may_have_library_state() RETURNS boolean
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE library text;
 BEGIN
   FOR library IN SELECT split_part(m.file_name, '.', 1) FROM pg_get_loaded_modules() m LOOP
     CONTINUE WHEN regexp_replace(library, '-\d+$', '') = ANY ('{dblink,@containedLibraries@}');
-    PERFORM FROM pg_proc p WHERE p.oid >= 16384 AND p.provolatile = 'v'
+    PERFORM FROM pg_proc p WHERE p.oid >= 16384 AND (p.provolatile = 'v' OR p.probin !~ '@statelessPattern@')
       AND split_part(split_part(p.probin, '/', -1), '.', 1) = library
       AND 'internal'::regtype <> ALL (p.proargtypes) AND p.prorettype <> 'event_trigger'::regtype LIMIT 1;
     IF FOUND THEN RETURN true; END IF;
