@@ -88,6 +88,20 @@ const scripts: Readonly<Record<string, Script>> = {
         },
       ],
       [
+        `a statement keeps its literals on another backend, whether it is prepared or first used after ${setting}`,
+        async (a, b) => {
+          await a(parse('utc', stamp))
+          await a(run(setting), parse('tokyo', stamp))
+          await inTransaction(a, setting, parse('block', stamp))
+          await b('SELECT')
+          await a(call('tokyo', 1), call('block', 2), run('SHOW timezone'))
+          await a(run('BEGIN'), run(setting), call('utc', 3), run('SHOW timezone'), run('COMMIT'))
+          await b('SELECT')
+          await a('EXECUTE tokyo (4)')
+          await a('SELECT; EXECUTE block (5); SHOW timezone')
+        },
+      ],
+      [
         `a statement keeps its literals if another client prepares the same SQL in a batch with ${setting}`,
         async (a, b) => {
           await b(parse('s', stamp))
@@ -97,6 +111,13 @@ const scripts: Readonly<Record<string, Script>> = {
       ],
     ]),
   ),
+  'a statement keeps its meaning on another backend after the session has changed its settings': async (a, b) => {
+    const sql = `SELECT to_char(date '01/02/2020', 'Mon'), '{NULL}'::text[], 1 = NULL`
+    await a(parse('s', sql))
+    await a('SET datestyle = DMY; SET array_nulls = off; SET transform_null_equals = on')
+    await b('SELECT')
+    await a(call('s'), run(sql))
+  },
   'a statement keeps its literals if the server analyzes it again for a client with other settings': async (a, b) => {
     await a(parse('s', stamp))
     await b(parse('s', stamp))

@@ -25,6 +25,11 @@ const agentOf = async (client: Client): Promise<number> => {
   const id = `n${await nodeOf(client)}`
   return (await cluster.status()).find((node) => node.id === id)!.agentPid!
 }
+const move = async (client: Client): Promise<void> => {
+  const next = 3 - (await nodeOf(client))
+  await cluster.command(['write-node', `n${next}`])
+  await until('it has moved', async () => (await nodeOf(client)) === next)
+}
 
 before(async () => {
   if (!skip) cluster = await startCluster({ nodes: 2 })
@@ -51,6 +56,47 @@ test('a crash changes no prepared statement, lock count or listener in another e
   assert.equal(await value(prepared, 'show timezone'), 'Asia/Tokyo')
   await prepared.query(`set search_path = other; set timezone = 'UTC'`)
   assert.equal(await value(prepared, 'execute noon'), 1_577_880_000)
+})
+
+test('a move keeps the time zone that a PREPARE had within its transaction', { skip }, async () => {
+  const noon = `select extract(epoch from timestamptz '2020-01-01 12:00')::int`
+  const client = await open(`set timezone = 'UTC'; prepare utc as ${noon};
+    set local timezone = 'Asia/Tokyo'; prepare tokyo as ${noon}; set timezone = 'America/Lima'`)
+  await move(client)
+  assert.equal(await value(client, 'execute utc'), 1_577_880_000)
+  assert.equal(await value(client, 'execute tokyo'), 1_577_880_000 - 9 * 3600)
+  assert.equal(await value(client, 'show timezone'), 'America/Lima')
+})
+
+test('a write in a batch keeps the time zone under which it was prepared', { skip }, async () => {
+  const text = `insert into stamped values ($1, timestamptz '2020-01-01 12:00')`
+  const admin = await open('create table stamped (id int primary key, at timestamptz)')
+  let id = 0
+  const write = async (client: Client) => void (await client.query({ name: 'stamp', text, values: [++id] }))
+  const writers = await Promise.all(Array.from({ length: 8 }, () => open(`set timezone = 'UTC'`)))
+  for (const writer of writers) await write(writer)
+  for (const writer of writers) await writer.query(`set timezone = 'Asia/Tokyo'`)
+  for (let round = 0; round < 30; round++) await Promise.all(writers.map(write))
+  assert.equal(await value(admin, 'select count(distinct at)::int from stamped'), 1)
+})
+
+test('a cancel while a session resumes changes no lock count', { skip }, async () => {
+  const leader = await open('select pg_advisory_lock(5), pg_advisory_lock(6)')
+  const next = 3 - (await nodeOf(leader))
+  const operator = await connectTo(cluster.urlOf(next))
+  opened.push(operator)
+  await operator.query(`set allwrite.advisory_locks = 'node'; select pg_advisory_lock(6)`)
+  const moving = cluster.command(['write-node', `n${next}`])
+  const cancel = `select bool_or(pg_cancel_backend(pid)) is true from pg_locks where objid = 6 and not granted`
+  await until('the pool’s statement is cancelled', () => value(operator, cancel))
+  await operator.query('select pg_advisory_unlock(6)')
+  await moving
+  for (const held of [true, false]) assert.equal(await value(leader, 'select pg_advisory_unlock(5)'), held)
+})
+
+test('a try-lock does not wait for a lock, so lock_timeout does not fail it', { skip }, async () => {
+  const client = await open(`set lock_timeout = '1ms'`)
+  for (let key = 100; key < 120; key++) assert.equal(await value(client, `select pg_try_advisory_lock(${key})`), true)
 })
 
 test('a session continues in an encoding that cannot express its prepared statement', { skip }, async () => {

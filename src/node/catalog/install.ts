@@ -20,6 +20,7 @@ import { permanentSecret, type ClusterSecrets } from '../../core/secrets.ts'
 import { exportDirectory, exportPrefix } from './bulk-loads.ts'
 import { releaseMembersSql } from './extension-members.ts'
 import { applyMark, hiddenWriteState } from './hidden-writes.ts'
+import { parseSettingNames } from '../../core/parse-settings.ts'
 import { containedLibraries, libraryPattern, statelessLibraries } from './sql/libraries.ts'
 import { identifierTypes } from './object-identifiers.ts'
 import { sqlFile } from './sql-file.ts'
@@ -190,7 +191,7 @@ export const installSchema = async (
       containedLibraries: containedLibraries.join(),
       statelessPattern: libraryPattern(statelessLibraries),
     }),
-    sqlFile('catalog/sql/session/movable-state.sql'),
+    sqlFile('catalog/sql/session/movable-state.sql', { parseSettingNames: parseSettingNames.join() }),
     sqlFile('catalog/sql/session/unnamed-settings.sql'),
     sqlFile('catalog/sql/rebind-builtins.sql'),
     sqlFile('catalog/sql/identifier-quoting.sql'),

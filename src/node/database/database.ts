@@ -178,7 +178,10 @@ async function openCore(context: DatabaseContext, identity: DatabaseIdentity): P
   })
   const numbers = openDatabaseNumbers()
   const localSessions = new Map<number, LocalSession>()
-  const schema = await createSchemaCache(query, id, (epoch) => numbers.set('schemaEpoch', epoch))
+  const schema = await createSchemaCache(query, id, (epoch) => {
+    if (epoch % 2 === 1) numbers.set('schemaChangedAt', context.order.applied + 1)
+    numbers.set('schemaEpoch', epoch)
+  })
   const followClusterVersion = async (): Promise<void> => {
     const current = context.clusterVersion()
     if (current === clusterVersion) return

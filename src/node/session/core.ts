@@ -13,6 +13,7 @@
  * @module
  */
 import { AllwriteError, assert } from '../../core/errors.ts'
+import { isParseSetting } from '../../core/parse-settings.ts'
 import type { Position } from '../../core/ids.ts'
 import { isCancel, type ErrorFields } from '../../wire/pgwire/errors.ts'
 import type { SessionChange } from '../../wire/pgwire/report.ts'
@@ -508,6 +509,7 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
 
   parameter(name: string, value: string): boolean {
     this.settings.reported.set(name, value)
+    if (isParseSetting(name)) this.names.parseSettingsChanged()
     if (name === guardName) this.readOnlySetting.onBackend = value === 'on'
     else if (name === 'standard_conforming_strings') this.standardStrings = value === 'on'
     else if (name === 'client_encoding') {

@@ -18,7 +18,7 @@ import type { Request } from './request.ts'
 export interface SessionHandle {
   readonly options: Pick<
     SessionOptions,
-    'nodeApi' | 'user' | 'log' | 'journalSecret' | 'classify' | 'catalogFacts' | 'catalogState'
+    'nodeApi' | 'user' | 'log' | 'journalSecret' | 'classify' | 'catalogFacts' | 'catalogState' | 'schemaChangedAt'
   >
   readonly backendPid: number
   readonly state: TransactionState

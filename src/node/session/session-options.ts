@@ -118,6 +118,8 @@ export interface SessionOptions {
   readonly classify: (text: string, facts: SessionFacts) => ClassifiedQuery
   /** Returns the catalog version that `classify` uses. It increases with each change. */
   readonly catalogState: () => number
+  /** Returns the position of the last DDL in this database, or 0 if there has been none since the agent started. */
+  readonly schemaChangedAt?: () => number
   /** Returns the facts that `classify` uses. */
   readonly catalogFacts: () => CatalogFacts
   /** Changes when a reload changes the server's defaults. During the reload it is NaN, which equals no earlier value. */

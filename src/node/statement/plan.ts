@@ -80,7 +80,7 @@ export interface RunPlan extends Common {
    * Work that must follow in the same transaction, because no event trigger does it. `journal`: journal the SQL.
    * `restarts`: assign new ranges to the restarted sequences.
    */
-  readonly followUp: 'journal' | 'restarts' | undefined
+  readonly followUp: 'journal' | 'restarts' | 'prepared' | undefined
   /**
    * PostgreSQL accepts the statement only in an explicit transaction, or after another statement of an implicit one.
    */
@@ -297,7 +297,7 @@ function planOfWrite(statement: WriteStatement): Plan {
     needs,
     changes,
     readOnlyEffectOfQuery(statement),
-    truncateRestart ? 'restarts' : undefined,
+    truncateRestart ? 'restarts' : statement.prepare && 'prepared',
     needsBlock,
   )
 }

@@ -23,7 +23,14 @@ const nodeNames = [
   'replications',
 ] as const
 
-const databaseNames = ['schemaEpoch', 'walPassed', 'hasReservation', 'hasRemoteReservation', 'isUnbatched'] as const
+const databaseNames = [
+  'schemaEpoch',
+  'schemaChangedAt',
+  'walPassed',
+  'hasReservation',
+  'hasRemoteReservation',
+  'isUnbatched',
+] as const
 
 export type NodeNumbers = SharedNumbers<(typeof nodeNames)[number]>
 export type DatabaseNumbers = SharedNumbers<(typeof databaseNames)[number]>

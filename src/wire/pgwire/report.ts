@@ -53,6 +53,8 @@ export interface Report {
   readonly revokes?: number
   /** The next DEALLOCATE drops this prepared statement if it succeeds. The name's bytes are decoded as latin1. */
   readonly deallocates?: string
+  /** Follows a PREPARE. The name is as in `deallocates`, and the settings are those of core/parse-settings.ts. */
+  readonly prepared?: { readonly name: string; readonly settings: Readonly<Record<string, string>> }
   /** The result of `allwrite.sequence_values()`, or an empty string if the next statement may allocate values. */
   readonly sequenceValues?: string
   /**

@@ -8,6 +8,10 @@ import type { Report } from './report.ts'
 export interface Traces {
   /** Precedes a SET LOCAL that defines this custom setting. */
   readonly defines?: string
+  /** Precedes a SET LOCAL of a setting in core/parse-settings.ts. */
+  readonly setsParseSetting?: true
+  /** Precedes a SHOW. The position of the database's last DDL that the agent has seen, or of the transaction's own. */
+  readonly schemaChangedAt?: number
   /** Precedes a statement whose functions and triggers leave only plans, which DISCARD PLANS removes. */
   readonly plans?: true
   /** Precedes a statement that calls any other functions or triggers. The number changes whenever the definition of a function may have changed. */

@@ -110,6 +110,7 @@ const optionsOf = (
     binding: start.reader ? 'reader' : start.epoch === undefined ? undefined : 'pinned',
     classify: start.reader ? (text, facts) => restrictForReader(classify(text, facts)) : classify,
     catalogState: () => classifier.state,
+    schemaChangedAt: () => database.numbers.get('schemaChangedAt'),
     catalogFacts: () => classifier.catalogFacts,
     settingsVersion: view.settingsVersion,
     functions: database.functions,

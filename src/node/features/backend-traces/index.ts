@@ -4,16 +4,23 @@
  *
  * @module
  */
+import { isParseSetting } from '../../../core/parse-settings.ts'
 import { tracesReport } from '../../../wire/pgwire/traces.ts'
 import type { Feature, Plan, SessionHandle } from '../../feature-api.ts'
 
-function reportTraces({ out, options, state }: SessionHandle, plans: readonly Plan[]): undefined {
+function reportTraces({ out, options, state, work }: SessionHandle, plans: readonly Plan[]): undefined {
   if (state === 'failed') return
   for (const { statement } of plans) {
     if (statement?.kind === 'write' && statement.opaque)
       out.report(tracesReport({ catalogVersion: options.catalogState() }))
     else if (statement?.kind === 'setting' && statement.local && statement.name.includes('.'))
       out.report(tracesReport({ defines: statement.name }))
+    else if (statement?.kind === 'setting' && statement.action === 'show')
+      out.report(
+        tracesReport({ schemaChangedAt: work.ddl ? Number.MAX_SAFE_INTEGER : (options.schemaChangedAt?.() ?? 0) }),
+      )
+    else if (statement?.kind === 'setting' && statement.local && isParseSetting(statement.name))
+      out.report(tracesReport({ setsParseSetting: true }))
   }
 }
 

@@ -5,6 +5,7 @@
  * @module
  */
 import { cancelledError } from '../../../core/errors.ts'
+import { mayHaveLiteral } from '../../../core/parse-settings.ts'
 import { parse } from '../../../wire/pgwire/messages.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { errorFrame } from '../protocol/errors.ts'
@@ -91,6 +92,7 @@ export class SessionBatching {
     if (member.preparedAs !== undefined) {
       // The backend's unnamed statement may be older than the client's.
       if (member.preparedAs === '' && core.names.isUnnamedDeferred) return 'alone'
+      if (!core.names.hasCurrentSettings(member.preparedAs) && mayHaveLiteral(member.statement.text)) return 'alone'
       member.description =
         core.names.description(member.preparedAs) ?? (await describePrepared(core, member.preparedAs))
       if (member.description === undefined) return 'alone'

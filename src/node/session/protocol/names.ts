@@ -73,6 +73,8 @@ export class StatementNames {
   /** Whether the last Parse of each statement has declared parameter types. */
   readonly #declaresTypes = new NameMap<boolean>()
   readonly #descriptions = new NameMap<StatementDescription>()
+  /** The statements that were parsed under the session's current settings (core/parse-settings.ts). */
+  readonly #current = new NameMap<true>()
   /** The number of times that all of the backend's prepared statements may have been removed. */
   forgotten = 0
   /** The client has an unnamed prepared statement that it may still use. */
@@ -90,14 +92,25 @@ export class StatementNames {
    */
   isUnnamedDeferred = false
 
-  /** Records a Parse that is about to be sent. */
-  parsing(name: string, statement: ClassifiedStatement, types: Buffer): void {
+  /** Records a Parse that is about to be sent. @param hasSessionSettings false if its transaction may have changed a setting */
+  parsing(name: string, statement: ClassifiedStatement, types: Buffer, hasSessionSettings = false): void {
+    if (hasSessionSettings) trim(this.#current.set(name, true))
+    else this.#current.delete(name)
     this.#overlay.set(name, statement)
     this.#descriptions.delete(name)
     this.#declaresTypes.delete(name)
     this.#declaresTypes.set(name, types.length !== countBytes)
     trim(this.#declaresTypes)
     if (name === '') this.unnamedLive = true
+  }
+
+  parseSettingsChanged(): void {
+    this.#current.clear()
+  }
+
+  /** Returns true if a new Parse would give the statement's literals the same meaning. */
+  hasCurrentSettings(name: string): boolean {
+    return this.#current.has(name)
   }
 
   /** Records that both the client and the backend have this unnamed statement. */

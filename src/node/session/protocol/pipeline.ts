@@ -314,7 +314,7 @@ class BatchRequest extends Execution {
         this.#replaceUnnamed()
         this.#segment.beforeUnnamedParse(core)
       }
-      core.names.parsing(name, kept, types)
+      core.names.parsing(name, kept, types, !core.work.code && !core.work.hasSetParseSetting)
       this.#analyzes(kept)
       const message =
         sent === text ? bytes : parse(name, Buffer.from(sent, core.encoding).toString('latin1'), types, 'latin1')

@@ -4,6 +4,8 @@
  *
  * @module
  */
+import { isParseSetting } from '../../../core/parse-settings.ts'
+import type { RoundTripResult } from '../backend/channel.ts'
 import type { Core } from '../core.ts'
 import type {
   ClassifiedStatement,
@@ -53,6 +55,10 @@ export function recordEffects(core: Core, plan: Plan): void {
   if (statement?.tag === 'LISTEN') core.work.listenBytes ??= core.input.receivedBytes
   // This includes settings that last only for the transaction.
   if (statement?.kind === 'setting') core.settings.invalidate()
+  if (statement?.kind === 'setting' && statement.action !== 'show' && isParseSetting(statement.name)) {
+    core.work.hasSetParseSetting = true
+    core.names.parseSettingsChanged()
+  }
   if (statement?.kind === 'setting' && core.state !== 'idle') core.work.hasSetIsolation ||= setsIsolation(statement)
   if (statement?.kind === 'readOnly' && core.state === 'idle' && !isPoolQuery(statement.text))
     core.request.readFrom ??= core.options.nodeApi.applied()
@@ -65,6 +71,17 @@ export function recordEffects(core: Core, plan: Plan): void {
   // A rollback does not undo these for a cursor of an earlier transaction, so the pool must not replay them.
   if (statement?.kind === 'write' && cursorCommands.has(statement.tag)) core.reportSessionChange('cursor')
   if (statement === undefined || statement.kind === 'copy_in') recordAllocation(core, undefined)
+}
+
+/** Tells a pool the settings under which a PREPARE has just run. The transaction may change them again. */
+export async function reportPrepared(core: Core, statement: Plan['statement']): Promise<RoundTripResult | undefined> {
+  if (core.pooled === undefined || statement?.kind !== 'write' || !statement.prepare) return undefined
+  const answer = await core.call('parse_settings', [])
+  if (answer.error || !answer.value) return answer
+  const name = Buffer.from(statement.prepare.name, core.encoding).toString('latin1')
+  const settings = JSON.parse(Buffer.from(answer.value, 'hex').toString()) as Record<string, string>
+  core.out.report({ prepared: { name, settings } })
+  return answer
 }
 
 /** Returns the sequences from which a statement may allocate values, or undefined if they are unknown. */

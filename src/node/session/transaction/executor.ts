@@ -25,7 +25,7 @@ import { lockTablesInAdvance, needsLocksInAdvance } from './lock-first.ts'
 import { awaitsLockPosition, recordLockingPosition, waitForLockPosition } from './locking-statements.ts'
 import { ineffectiveCommandOf } from './implicit.ts'
 import { admitStatement } from './external-calls.ts'
-import { recordEffects } from './effects.ts'
+import { recordEffects, reportPrepared } from './effects.ts'
 import { catchUpBriefly, retriesMax, mayBeStaleReadError, type RequestResult } from './retry.ts'
 import { isWithheld, wantsNotices, withheldError } from '../protocol/response-rewriting.ts'
 import {
@@ -230,8 +230,10 @@ export abstract class Execution {
     const { journalSecret } = core.options
     const answer = await (followUp === 'journal'
       ? core.call('journal_statement', [journalSecret, statement?.text ?? '', '{}'])
-      : core.call('truncate_restarted', []))
-    if (!answer.error || !answer.errorFrame) return undefined
+      : followUp === 'prepared'
+        ? reportPrepared(core, statement)
+        : core.call('truncate_restarted', []))
+    if (!answer?.error || !answer.errorFrame) return undefined
     core.out.push(answer.errorFrame)
     return this.failed(answer)
   }

@@ -90,6 +90,8 @@ export class Transaction {
   maySkipWrites = false
   /** See `Reach.locksWeakly`. */
   mayLockWeakly = false
+  /** True if a command has set one of the settings in core/parse-settings.ts. */
+  hasSetParseSetting = false
   /** True if it may have requested row or table locks explicitly (session-locks.ts). */
   holdsLocalLocks = false
   /** For each kind of lock, the last request in which a pool was told of it. */

@@ -41,6 +41,8 @@ export class BackendState {
   plannedFor: object | undefined
   /** The version of the catalog that the agent has last reported. */
   catalogVersion: number | undefined
+  /** See `Traces.schemaChangedAt`. */
+  schemaChangedAt = 0
   /** The names that functions may define as settings (session/defined-settings.ts). */
   functionCandidates: { readonly catalogVersion: number | undefined; readonly names: readonly string[] } | undefined
   /** The settings that a session has made, by name. */

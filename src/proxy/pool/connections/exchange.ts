@@ -70,6 +70,8 @@ export class Exchange {
   isSyncInDoubt = false
   /** The number of responses that have begun to arrive. */
   received = 0
+  /** The number of commands that the pool has added to clients' batches. */
+  hiddenCommands = 0
   readonly #listener: ExchangeListener
   /** The ParameterDescription of the running Describe, and then its result. */
   #parameters: Buffer | undefined

@@ -41,7 +41,7 @@ export interface Borrower {
   readonly onResponse: FrameSink
   /** Receives a notice, notification or parameter. These are valid regardless of the request's outcome. */
   onAsynchronous(frame: Buffer): void
-  onReport(report: Report): void
+  onReport(report: Report & Traces): void
   /** Called if a user terminates the backend that the session has used last, while the session is idle. */
   terminated?(connection: ServerConnection): void
   /** Called when received data has been processed, the socket has drained, or the connection is lost. */
@@ -337,6 +337,7 @@ export class ServerConnection {
     if (position !== undefined) this.#position?.update(position)
     if (announcement) this.#announcement = { ...announcement, received: this.exchange.received }
     if (report.sequenceValues !== undefined) this.backend.sequencesUsed = true
+    this.backend.schemaChangedAt = report.schemaChangedAt ?? this.backend.schemaChangedAt
     this.crashSignal ??= report.crashSignal
     if (event === 'terminated') this.terminated = true
     else if (event) this.#onEvent?.(event)

@@ -5,6 +5,8 @@
  * @module
  */
 import { markChannel } from '../../../core/notification-marks.ts'
+import { mayHaveLiteral } from '../../../core/parse-settings.ts'
+import type { Report } from '../../../wire/pgwire/report.ts'
 import { hungMsMax } from '../../../liveness/silence.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
 import type { SessionState } from '../session/state.ts'
@@ -32,8 +34,10 @@ export interface Suspension {
 
 export interface Prepare {
   readonly command: Buffer
-  /** The session's settings at that time, which decide what its names and literals mean. */
+  /** The settings at that time, which decide what its names and literals mean. */
   readonly settings: ReadonlyMap<string, string>
+  /** False if code has prepared it, and its literals may depend on settings that the pool has not seen. */
+  readonly isRepeatable: boolean
 }
 
 /** How long after the end of a session the failure of its node still frees its locks, in ms. It covers the detection of a hang. */
@@ -45,11 +49,13 @@ export class CarriedState {
   readonly cursor = new NotificationCursor()
   listens: Commands = new Map()
   prepares: ReadonlyMap<string, Prepare> = new Map()
-  /** True while the copy is outdated, because the client's encoding cannot express a command. */
+  /** True while the copy is outdated, because the client's encoding cannot express a command, or if it lacks a PREPARE's settings. */
   isUnreadable = false
   /** False on an agent of release 0.5.0, which does not report this state. */
   isKnown = true
   suspension: Suspension | undefined
+  /** The settings of the PREPARE commands since the last refresh, by the statement's name. */
+  readonly #prepared = new Map<string, Readonly<Record<string, string>>>()
 
   constructor(session: CarryingSession) {
     this.#session = session
@@ -57,6 +63,18 @@ export class CarriedState {
 
   get isEmpty(): boolean {
     return this.locks.isEmpty && this.listens.size === 0 && this.prepares.size === 0
+  }
+
+  recordPrepare({ name, settings }: NonNullable<Report['prepared']>): void {
+    this.#prepared.set(name, settings)
+  }
+
+  #prepareOf(identity: string, command: Buffer): Prepare {
+    const reported = this.#prepared.get(identity.slice(0, identity.lastIndexOf('{')))
+    const known = this.prepares.get(identity)
+    if (reported === undefined && known?.command.equals(command)) return known
+    const settings = new Map([...this.#session.state.settings, ...Object.entries(reported ?? {})])
+    return { command, settings, isRepeatable: reported !== undefined || !mayHaveLiteral(command.toString('latin1')) }
   }
 
   /** Makes the session's pins agree with its counted locks. */
@@ -71,7 +89,7 @@ export class CarriedState {
     const session = this.#session
     if (!this.isKnown || session.parked) return
     const isPinned = !carriedPins.isDisjointFrom(session.state.pins)
-    if (!isPinned && this.isEmpty && !this.isUnreadable) return
+    if (!isPinned && this.isEmpty && !this.isUnreadable) return this.#prepared.clear()
     const read = await readMovableState(server)
     this.isUnreadable = read === undefined
     if (read === undefined) return
@@ -82,13 +100,11 @@ export class CarriedState {
     if (hasNewChannel || channels.size === 0) this.cursor.restart()
     this.locks.reconcile(locks)
     this.listens = channels
-    const { settings } = session.state
     this.prepares = new Map(
-      Array.from(prepares, ([identity, command]) => {
-        const known = this.prepares.get(identity)
-        return [identity, known?.command.equals(command) ? known : { command, settings: new Map(settings) }]
-      }),
+      Array.from(prepares, ([identity, command]) => [identity, this.#prepareOf(identity, command)]),
     )
+    this.#prepared.clear()
+    this.isUnreadable = this.prepares.values().some(({ isRepeatable }) => !isRepeatable)
     if (session.context.routes.kind !== 'cluster') return
     if (channels.size === 0 && listens.has(markChannel)) await stopMarks(server)
     else if (hasNewChannel || (channels.size > 0 && !listens.has(markChannel))) await listenForMarks(session, server)

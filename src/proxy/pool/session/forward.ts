@@ -3,11 +3,13 @@
  *
  * @module
  */
+import { mayHaveLiteral, type ParseSettings } from '../../../core/parse-settings.ts'
 import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
-import { describe, readTarget, sync } from '../../../wire/pgwire/messages.ts'
+import { describe, readParse, readTarget, Status, sync } from '../../../wire/pgwire/messages.ts'
 import type { MessageKind } from '../../../wire/pgwire/protocol-state.ts'
 import type { Done } from '../connections/exchange.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
+import { dependsOnSettings, sessionSettingsOf, showSettings } from '../statements/parse-settings.ts'
 import { needsOf, restoreStatements } from '../statements/restore.ts'
 import { keyOf, type SessionStatements, type Statement } from '../statements/statements.ts'
 import { encodingName } from './encoding.ts'
@@ -15,6 +17,8 @@ import { frontend, kindsOf } from './frames.ts'
 
 interface Sender {
   readonly state: { readonly statements: SessionStatements }
+  readonly transaction: { readonly mayHaveChangedParseSettings: boolean }
+  readonly context: { readonly progress: { readonly seen: number } }
   /** Sends an error that the pool has found in place of the server. */
   onError(frame: Buffer): void
 }
@@ -27,10 +31,13 @@ export class RequestForwarder {
   #replaced: Map<string, Statement | undefined> | undefined
   /** The names that the agent has reported for the DEALLOCATE commands whose tags are outstanding. */
   readonly deallocations: string[] = []
+  readonly #hiddenBefore: number
+  #hasExecuted = false
 
   constructor(server: ServerConnection, sender: Sender) {
     this.#server = server
     this.#sender = sender
+    this.#hiddenBefore = server.exchange.hiddenCommands
     this.#statements = sender.state.statements
   }
 
@@ -39,7 +46,8 @@ export class RequestForwarder {
     const { exchange } = this.#server
     // A COPY ignores these messages, but the server would respond if the COPY has just failed.
     if (exchange.isCopying && (frame.type === frontend.sync || frame.type === frontend.flush)) return undefined
-    if (!exchange.isCopying && (exchange.isSyncInDoubt || this.#needsOf(frame))) return this.#forwardLater(frame)
+    if (!exchange.isCopying && (exchange.isSyncInDoubt || this.#needsOf(frame) || this.#needsSettings(frame)))
+      return this.#forwardLater(frame)
     this.#send(frame)
     return undefined
   }
@@ -48,18 +56,44 @@ export class RequestForwarder {
     return needsOf(frame, this.#server, this.#statements, this.#replaced)
   }
 
+  /** True if only the pool's commands have opened an implicit transaction block, which a Query would not commit. */
+  get #hasHiddenTransaction(): boolean {
+    const { exchange, status } = this.#server
+    const isOpen = exchange.hiddenCommands !== this.#hiddenBefore && exchange.protocol.phase === 'batch'
+    return isOpen && !this.#hasExecuted && status === Status.idle
+  }
+
+  get #isExecuting(): boolean {
+    return this.#server.exchange.protocol.outstanding.some(({ kind }) => kind === 'execute')
+  }
+
+  get #mayHaveOtherSettings(): boolean {
+    return this.#sender.transaction.mayHaveChangedParseSettings || this.#isExecuting
+  }
+
+  /** Returns true for the Parse of a named statement whose settings only the server knows. */
+  #needsSettings({ type, bytes }: ClientFrame): boolean {
+    if (type !== frontend.parse || bytes[5] === 0 || !this.#mayHaveOtherSettings) return false
+    return dependsOnSettings(readParse(bytes).sql.toString('latin1'))
+  }
+
   async #forwardLater(item: ClientFrame): Promise<void> {
     const { exchange } = this.#server
-    // An earlier statement may be a COPY that fails, or may deallocate the name.
-    if (exchange.protocol.outstanding.some(({ kind }) => kind === 'execute')) await exchange.settled()
+    // An earlier statement may be a COPY that fails, or may deallocate the name or change a setting.
+    if (this.#isExecuting) await exchange.settled()
     const needs = exchange.isCopying ? undefined : this.#needsOf(item)
     const phaseBefore = exchange.protocol.phase
-    const error = needs && (await restoreStatements(this.#server, this.#statements, needs))
+    const error = needs && (await restoreStatements(this.#server, this.#statements, needs, this.#mayHaveOtherSettings))
     if (error) this.#sender.onError(error)
     if (needs && item.type === frontend.query && phaseBefore === 'ready') {
       await exchange.settled()
       // The client has received the error of the Parse. The server would skip its Query, and it sends no Sync.
       if (exchange.protocol.phase === 'skipping') return exchange.send('sync', sync, 'client', this.#dropping(''))
+    }
+    if (!exchange.isCopying && this.#needsSettings(item)) {
+      const shown = await showSettings(this.#server)
+      if (shown.error) this.#sender.onError(shown.error)
+      return this.#parse(item.bytes, shown.settings)
     }
     for (const frame of singleFramesOf(item)) this.#send(frame)
   }
@@ -68,6 +102,8 @@ export class RequestForwarder {
     const { exchange } = this.#server
     const { type, bytes, isCall } = frame
     if (type === frontend.parse) return this.#parse(bytes)
+    if (type === frontend.query && this.#hasHiddenTransaction) exchange.send('sync', sync, 'errors')
+    this.#hasExecuted ||= type === frontend.execute
     exchange.stream.add(bytes)
     for (const kind of kindsOf(frame))
       exchange.send(kind, undefined, 'client', isCall ? undefined : this.#doneOf(kind, bytes))
@@ -97,13 +133,18 @@ export class RequestForwarder {
     }
   }
 
-  #parse(bytes: Buffer): void {
+  /** @param shown the server's current settings, if the pool has asked for them */
+  #parse(bytes: Buffer, shown?: ParseSettings): void {
     const { exchange, reported, backend } = this.#server
     const nameEnd = bytes.indexOf(0, 5)
     const fullName = bytes.toString('latin1', 5, nameEnd)
     const name = keyOf(fullName)
     const body = bytes.subarray(nameEnd + 1)
+    // An unnamed statement is seldom used again, so it is not searched for literals.
+    const mayMatter = name === '' || mayHaveLiteral(body.toString('latin1', 0, body.indexOf(0)))
+    const settings = shown ?? (mayMatter && !this.#mayHaveOtherSettings ? sessionSettingsOf(this.#server) : undefined)
     const statement: Statement = {
+      origin: settings && { settings, position: this.#sender.context.progress.seen },
       // A named statement must not keep the message's whole chunk alive.
       body: name === '' ? body : Buffer.from(body),
       encoding: reported.get(encodingName),

@@ -8,6 +8,7 @@ import type { Socket } from 'node:net'
 import { AllwriteError, assert, cancelledError } from '../../../core/errors.ts'
 import { clientAddressMessage, clientAddressOf } from '../../../wire/pgwire/client-address.ts'
 import type { Report } from '../../../wire/pgwire/report.ts'
+import type { Traces } from '../../../wire/pgwire/traces.ts'
 import { backendType, Part } from '../../../wire/pgwire/frames.ts'
 import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
 import { readParameter, readTag, Status } from '../../../wire/pgwire/messages.ts'
@@ -299,8 +300,9 @@ export class PooledSession implements Borrower {
     return request === undefined || (request.notices ??= new TrailingNotices()).isNew(frame)
   }
 
-  onReport(report: Report): void {
+  onReport(report: Report & Traces): void {
     this.transaction.recordReport(report)
+    if (report.prepared) this.carried.recordPrepare(report.prepared)
     if (report.lockChange !== undefined) this.carried.locks.record(report.lockChange)
     if (report.cpuMs !== undefined) this.admission.measured(report.cpuMs)
     if (report.change === 'discard sequences') this.state.sequences.forget()

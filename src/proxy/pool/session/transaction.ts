@@ -4,7 +4,9 @@
  * @module
  */
 import type { AllwriteError } from '../../../core/errors.ts'
+import { isParseSetting } from '../../../core/parse-settings.ts'
 import type { LockKind, Report, SessionChange } from '../../../wire/pgwire/report.ts'
+import type { Traces } from '../../../wire/pgwire/traces.ts'
 import { ConflictMasker } from '../replay/conflict.ts'
 import { Recording, type RecordedRequest, type ReplayComparison } from '../replay/recording.ts'
 
@@ -57,6 +59,7 @@ export class Transaction {
   mayKeepModes = false
   /** The number of reports for which `changes` has `incidental`. It is NaN if that has another cause. */
   #incidentals = Number.NaN
+  #hasLocalParseSetting = false
 
   constructor(countedBefore: number) {
     this.countedBefore = countedBefore
@@ -67,6 +70,13 @@ export class Transaction {
     return this.changes.has('locksChanged')
   }
 
+  /** True if a Parse may have other settings now than at its start (core/parse-settings.ts). */
+  get mayHaveChangedParseSettings(): boolean {
+    const mayChange = (what: Change): boolean =>
+      what.includes(' ') ? isParseSetting(what.slice(what.indexOf(' ') + 1)) : !isLockChange(what) && what !== 'prepare'
+    return this.#hasLocalParseSetting || this.changes.values().some(mayChange)
+  }
+
   /** Call it when the client receives a result. From then on, it may rely on the locks that were reported. */
   recordResult(): void {
     if (this.unreportedLock === 'advisory') this.recording.forbid('transaction lock')
@@ -74,7 +84,8 @@ export class Transaction {
     this.unreportedLock = undefined
   }
 
-  recordReport({ change, revokes, effect, lock, isExternalCode }: Report): void {
+  recordReport({ change, revokes, effect, lock, isExternalCode, setsParseSetting }: Report & Traces): void {
+    this.#hasLocalParseSetting ||= setsParseSetting === true
     // The replay of a completed request shows the client nothing.
     if (lock && this.unreportedLock !== 'advisory' && this.comparison?.open !== false) this.unreportedLock = lock
     this.hasExternalCode ||= isExternalCode === true

@@ -91,6 +91,12 @@ function referencesIn(node: Node | undefined): Reference[] {
 export const hasVariableResult = (sql: string): boolean =>
   parse(sql)?.some((node) => node && ('FetchStmt' in node || 'ExecuteStmt' in node)) === true
 
+const analyzedTypes = /^(?:Select|Insert|Update|Delete|Merge|Explain|DeclareCursor|CreateTableAs|Call)Stmt$/
+
+/** Returns false for a command that PostgreSQL analyzes only when it runs (analyze.c, stmt_requires_parse_analysis). */
+export const isAnalyzedAtParse = (sql: string): boolean =>
+  parse(sql)?.some((node) => analyzedTypes.test(Object.keys(node ?? {}).join())) ?? true
+
 /** Returns the string that the SQL assigns to a setting, unless a statement other than SET or transaction control comes first. */
 export function valueSetBy(sql: string, name: string): string | undefined {
   for (const node of parse(sql) ?? []) {

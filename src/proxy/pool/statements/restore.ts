@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { isDeepStrictEqual } from 'node:util'
 import { AllwriteError } from '../../../core/errors.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { errorResponse } from '../../../wire/pgwire/errors.ts'
@@ -24,6 +25,14 @@ import { errorFrame } from '../errors.ts'
 import { encodingName, isAscii } from '../session/encoding.ts'
 import { frontend } from '../session/frames.ts'
 import type { SessionState } from '../session/state.ts'
+import {
+  dependsOnSettings,
+  finishHidden,
+  sessionSettingsOf,
+  settingsForCopy,
+  showSettings,
+  switchSettings,
+} from './parse-settings.ts'
 import { commandsOf, hasVariableResult, referencesOf, type Reference } from './parse-tree.ts'
 import { bodyOfCopy, keyOf, sqlOf, type SessionStatements, type Statement } from './statements.ts'
 
@@ -51,8 +60,16 @@ export function prepareBackend(
     server.require(exchange.request('sync', sync, response))
   }
   if (first.type !== frontend.query || !backend.mayLackSome) return
-  for (const reference of referencesOfQuery(first.bytes, server, 'before'))
-    if (supply(server, statements, reference, emptyResponse())) exchange.send('sync', sync, emptyResponse())
+  for (const reference of referencesOfQuery(first.bytes, server, 'before')) {
+    const statement = statements.get(reference.name)
+    if (statement === undefined || backend.copies.get(reference.name) === statement) continue
+    if (reference.isExecuted && statement.origin && server.status === Status.idle) {
+      const current = sessionSettingsOf(server)
+      switchSettings(server, current, settingsForCopy(statement.origin.settings, current, false), emptyResponse())
+    }
+    supply(server, statements, reference, emptyResponse())
+    exchange.send('sync', sync, emptyResponse())
+  }
 }
 
 /**
@@ -114,6 +131,7 @@ function usedName(type: number, bytes: Buffer): string | undefined {
 
 /**
  * Prepares the statements as part of the client's batch. If that fails, the server skips the rest of the batch.
+ * @param mayHaveOtherSettings true if the transaction may have changed a setting that affects a Parse
  * @returns the error for the client, if any
  * @throws ConnectionLost
  */
@@ -121,9 +139,16 @@ export async function restoreStatements(
   server: ServerConnection,
   statements: SessionStatements,
   { used, isDescribed, references }: Needs,
+  mayHaveOtherSettings: boolean,
 ): Promise<Buffer | undefined> {
   const { exchange } = server
-  for (const reference of references) supply(server, statements, reference, 'errors')
+  for (const reference of references) {
+    const executed = reference.isExecuted ? statements.get(reference.name) : undefined
+    const error = await underSettingsOf(executed, server, mayHaveOtherSettings, () =>
+      supply(server, statements, reference, 'errors'),
+    )
+    if (error) return error
+  }
   if (used === undefined) return undefined
   const statement = statements.get(used)
   if (statement === undefined) {
@@ -133,8 +158,31 @@ export async function restoreStatements(
   } else if (isDescribed && server.status === Status.failed && statement.description?.hasRows === false) {
     // In a failed transaction, the server describes such a statement, but parses only an empty one.
     replace(server, used, statement, bodyOfCopy(statement).subarray(statement.body.indexOf(0)), 'errors')
-  } else return prepareAgain(server, used, statement)
+  } else return underSettingsOf(statement, server, mayHaveOtherSettings, () => prepareAgain(server, used, statement))
   return undefined
+}
+
+/** Runs `prepare` under the settings of the statement's first Parse. Both return the error for the client, if any. */
+async function underSettingsOf(
+  statement: Statement | undefined,
+  server: ServerConnection,
+  mayHaveOtherSettings: boolean,
+  prepare: () => Promise<Buffer | undefined> | undefined,
+): Promise<Buffer | undefined> {
+  const origin = statement?.origin
+  const isSame = !mayHaveOtherSettings && isDeepStrictEqual(origin?.settings, sessionSettingsOf(server))
+  if (statement === undefined || origin === undefined || isSame || !dependsOnSettings(sqlOf(statement)))
+    return prepare()
+  const { settings: current, error } = await showSettings(server)
+  if (current === undefined) return error
+  const wanted = settingsForCopy(origin.settings, current, server.backend.schemaChangedAt > origin.position)
+  if (isDeepStrictEqual(wanted, current)) return prepare()
+  const response = emptyResponse()
+  switchSettings(server, current, wanted, response)
+  // After an error, the server skips the rest, and the rollback restores the settings.
+  const failure = await prepare()
+  switchSettings(server, wanted, current, response)
+  return (await finishHidden(server, response)).errorFrame ?? failure
 }
 
 async function prepareAgain(server: ServerConnection, used: string, statement: Statement): Promise<Buffer | undefined> {
@@ -160,16 +208,16 @@ async function prepareAgain(server: ServerConnection, used: string, statement: S
 const isInCurrentEncoding = (statement: Statement, { reported }: ServerConnection): boolean =>
   statement.encoding === reported.get(encodingName) || isAscii(sqlOf(statement))
 
-/** Prepares a statement for SQL that names it. Returns false if nothing was sent. */
+/** Prepares a statement for SQL that names it. */
 function supply(
   server: ServerConnection,
   statements: SessionStatements,
   { name, isExecuted }: Reference,
   receiver: Receiver,
-): boolean {
+): undefined {
   const statement = statements.get(name)
   const { copies } = server.backend.statements
-  if (statement === undefined || copies.get(name) === statement) return false
+  if (statement === undefined || copies.get(name) === statement) return
   if (!isExecuted) replace(server, name, statement, placeholder, receiver)
   else
     replace(
@@ -179,7 +227,6 @@ function supply(
       isInCurrentEncoding(statement, server) ? bodyOfCopy(statement) : undefined,
       receiver,
     )
-  return true
 }
 
 /** The new copy is not the session's own object, because nobody has checked its description. Without a body, only closes the old one. */

@@ -6,6 +6,7 @@
  *
  * @module
  */
+import type { ParseSettings } from '../../../core/parse-settings.ts'
 import type { Description } from '../connections/responses.ts'
 
 /** A period in which one session has a backend. The settings in it decide the types and literals of the statements analyzed in it. */
@@ -19,6 +20,8 @@ export interface Statement {
   /** The `client_encoding` of those bytes. */
   readonly encoding: string | undefined
   readonly tenure: Tenure
+  /** The settings at its Parse, unless they do not matter, and the newest journal position that its client could know then. */
+  readonly origin?: { readonly settings: ParseSettings; readonly position: number } | undefined
   /** Its parameter and result types, once they are known. Every copy must have them. */
   description: Description | undefined
 }
