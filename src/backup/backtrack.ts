@@ -34,7 +34,6 @@ const goBackIn = async (database: Database, server: RunningNode['server'], to: P
       pid,
       end: nothing,
       connection: undefined,
-      touched: nothing,
       admitExternalCall: () => Promise.resolve(undefined),
       handleCommitStep: () => Promise.resolve(false),
     })

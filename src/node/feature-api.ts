@@ -23,7 +23,7 @@ export { serviceKey } from './feature.ts'
 export { copyIn } from './util/copy-in.ts'
 export { databasesMax, subscriptionsMax, userSlotsMax } from './util/limits.ts'
 export type { LockReport, LockReporter } from './util/lock-reports.ts'
-export { pidsPerMachine } from './util/process-ids.ts'
+export { choicesMax, type KeptId, type ProcessIds } from './util/process-ids.ts'
 export type { Query } from './util/query.ts'
 export { callLater, createPoller, type PollerOptions } from './util/timers.ts'
 

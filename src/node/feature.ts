@@ -50,6 +50,7 @@ import type { SessionHandle } from './session/handle.ts'
 import type { SessionHooks } from './session/hooks.ts'
 import type { StatementRule } from './statement/rules.ts'
 import type { NodeLog, NodeStatus } from './status.ts'
+import type { ProcessIds } from './util/process-ids.ts'
 import type { Query } from './util/query.ts'
 
 export interface Feature extends FeatureSql {
@@ -127,8 +128,7 @@ export interface NodeServices {
   readonly readGlobalDatabase: () => Promise<object>
   /** Returns the current contents of aws.json, or undefined if the cluster has none. */
   readonly awsConfig: () => AwsConfig | undefined
-  /** The number that makes the server's process IDs unique in the cluster (util/process-ids.ts). */
-  readonly pidOffset: number
+  readonly pids: ProcessIds
   /** The client of each session, by the backend's PID. The server itself sees the agent as every session's client. */
   readonly clients: ReadonlyMap<number, SessionClient>
   /** The sources of lock reports. A feature adds its own, and removes it when its database closes. */
@@ -273,8 +273,6 @@ export interface UpcallSource {
   readonly end: () => void
   /** The ID of a pool's connection whose commits are counted (ADR 29). */
   readonly connection: string | undefined
-  /** Reports a change to session state that matters to a pool. Only `handleNotice` may call it. */
-  readonly touched: () => void
   /** Records a call to an external service, or resolves to the error that forbids it (session/transaction/external-calls.ts). */
   readonly admitExternalCall: (call: string, repeatable: boolean) => Promise<AllwriteError | undefined>
 }

@@ -75,7 +75,7 @@ import { openNodeNumbers, type NodeNumbers } from './util/shared-state.ts'
 import type { Feature, NodeMonitor, NodeServices, SessionClient } from './feature.ts'
 import { createPeerRequests, type PeerRequests } from './coordination/peer-requests.ts'
 import { watchRemoteWrites } from './coordination/remote-writes.ts'
-import { pidOffsetOf } from './util/process-ids.ts'
+import { pidOffsetOf, ProcessIds } from './util/process-ids.ts'
 
 /** How long an inconsistent node reports that state before it exits to be rebuilt, in ms. */
 const inconsistentMs = 2_000
@@ -162,7 +162,7 @@ export interface RunningNode {
   readonly keepsHistory: () => boolean
   readonly slots: SlotWatch
   readonly peers: PeerRequests
-  readonly pidOffset: number
+  readonly pids: ProcessIds
   /** See {@link NodeServices.clients}. The code that accepts clients maintains it. */
   readonly clients: Map<number, SessionClient>
   readonly status: () => NodeStatus
@@ -222,7 +222,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     keepsHistory: core.keepsHistory,
     slots,
     peers,
-    pidOffset: local.pidOffset,
+    pids: local.pids,
     clients,
     status: () => statusOf(base, monitors),
     open() {
@@ -346,7 +346,7 @@ async function startLocalServer({ options, name, fatal }: Core, begun: { server?
   await testServerBuild(admin, options.server.dataDir, () =>
     installSchema(admin, features, { agentSecret: options.agentSecret, originalSecret: serverOptions.originalSecret }),
   )
-  return { server, adminQuery, numbers, pidOffset, spoolDir, publisherDir }
+  return { server, adminQuery, numbers, pids: new ProcessIds(pidOffset), spoolDir, publisherDir }
 }
 
 /** Finds the position from which the node continues. @throws AllwriteError if the journal does not continue from there */
@@ -443,7 +443,7 @@ function openOrder(base: BaseParts, onBusy: NodeServices['onBusy']): NodeService
 }
 
 function createServices(base: BaseParts, clients: NodeServices['clients']): NodeServices {
-  const { options, later, closing, topology, server, adminQuery, pidOffset } = base
+  const { options, later, closing, topology, server, adminQuery, pids } = base
   const { incarnation, inspector, blockers, quarantine } = base
   const { node, nodeDir, journal, log } = options
   const onBusy = (busy: boolean): void => (busy ? blockers.begin() : blockers.end())
@@ -469,7 +469,7 @@ function createServices(base: BaseParts, clients: NodeServices['clients']): Node
     peerServers: options.peers,
     history: options.history,
     slotWalBytesMax: options.slotWalBytesMax,
-    pidOffset,
+    pids,
     clients,
     lockReporters: new Set(),
     serving: () => isServing(base),

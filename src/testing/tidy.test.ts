@@ -193,7 +193,7 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
   iam: { backtrack: 'backtrack backtrack_position' },
   'logical-messages': { slots: 'cluster_lsn stream_message' },
   'missed-notifications': { activity: 'ask_cluster' },
-  'pid-registry': { 'advisory-locks': 'lock_beat' },
+  'pid-registry': { activity: 'ask_cluster has_agent', 'advisory-locks': 'lock_beat' },
   sequences: { activity: 'ask_nodes has_agent', 'replica-role': 'as_replica' },
   'shared-objects': { 'large-objects': 'claimed_large_object' },
   slots: { activity: 'ask_cluster has_agent' },
@@ -333,7 +333,7 @@ function functionLengths({ path, text }: Pick<Source, 'path' | 'text'>, linesMax
 }
 
 /** The known violations of two rules. Lower a number when you remove some, and never raise it. */
-const ratchets = { longFunctions: 103, wideSqlLines: 1_640 }
+const ratchets = { longFunctions: 102, wideSqlLines: 1_637 }
 
 function checkRatchet(name: keyof typeof ratchets, count: number, remedy: string): void {
   const advice = count > ratchets[name] ? remedy : `Lower ratchets.${name} to ${count}.`

@@ -230,6 +230,24 @@ test('terminating the listed sessions of a role also ends its clients that have 
   assert.deepEqual(codes, ['57P01', '57P01'])
 })
 
+test('right after a move, a termination reaches the idle clients of every role', { skip }, async () => {
+  const roles = Array.from({ length: 6 }, (_, i) => `dozing_${i}`)
+  await admin.query(roles.map((role) => `create role ${role} login password 'word'`).join('; '))
+  const ended: unknown[] = []
+  for (const role of roles) {
+    const client = await open(cluster.url, role)
+    client.on('error', (error) => 'code' in error && ended.push(error.code))
+    await client.query('select')
+  }
+  const moving = move()
+  await until('it has moved', async () => (await value(admin, 'select node::int from allwrite.node')) === writeNode, {
+    everyMs: 0,
+  })
+  await admin.query(`select pg_terminate_backend(pid) from pg_stat_activity where usename ^@ 'dozing_'`)
+  await moving
+  await until('all clients have ended', () => ended.length === roles.length)
+})
+
 test(
   'after a move, the new write node lists the idle clients of many roles without a long pause',
   { skip },
@@ -290,6 +308,19 @@ test('a CONNECTION LIMIT counts the clients of all proxies, including idle ones'
   const later = await open(cluster.url, 'few')
   await admin.query('alter role few connection limit 0')
   for (const client of [earlier, later]) assert.equal(await value(client, 'select current_user'), 'few')
+})
+
+test('a CONNECTION LIMIT counts another proxy’s client that has no backend', { skip }, async () => {
+  await createRole('single', 'connection limit 1')
+  const first = await open(narrow.url, 'single')
+  await first.query('select')
+  // This client takes that proxy's only backend.
+  await (await open(narrow.url)).query('begin')
+  const backends = `select count(*) = 0 from pg_stat_activity where usename = 'single'`
+  await until('the first client has no backend', async () => (await value(admin, backends)) === true)
+  assert.equal(await outcomeOf(open(cluster.url, 'single')), '53300')
+  await first.end()
+  assert.equal(await visit(cluster.url, ['select current_user'], 'single'), 'single')
 })
 
 test('a session keeps the defaults of its login on a new backend, and RESET returns to them', { skip }, async () => {

@@ -6,6 +6,7 @@ import type { Client } from 'pg'
 import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { waitForAllServing } from '#testing/convergence.ts'
+import { outcomeOf } from '#testing/errors.ts'
 import { until } from '#testing/wait.ts'
 
 const skip = needsCluster
@@ -88,7 +89,7 @@ test('a cancel while a session resumes changes no lock count', { skip }, async (
   await operator.query(`set allwrite.advisory_locks = 'node'; select pg_advisory_lock(6)`)
   const moving = cluster.command(['write-node', `n${next}`])
   const cancel = `select bool_or(pg_cancel_backend(pid)) is true from pg_locks where objid = 6 and not granted`
-  await until('the pool’s statement is cancelled', () => value(operator, cancel))
+  await until('the pool’s statement is cancelled', async () => (await value(operator, cancel)) === true)
   await operator.query('select pg_advisory_unlock(6)')
   await moving
   for (const held of [true, false]) assert.equal(await value(leader, 'select pg_advisory_unlock(5)'), held)
@@ -97,6 +98,50 @@ test('a cancel while a session resumes changes no lock count', { skip }, async (
 test('a try-lock does not wait for a lock, so lock_timeout does not fail it', { skip }, async () => {
   const client = await open(`set lock_timeout = '1ms'`)
   for (let key = 100; key < 120; key++) assert.equal(await value(client, `select pg_try_advisory_lock(${key})`), true)
+})
+
+test('a session keeps its PID through a move, a crash and a hang, and is listed throughout', { skip }, async () => {
+  const worker = await open(`select pg_advisory_lock(7); listen own`)
+  worker.on('error', () => undefined)
+  const watcher = await open('select')
+  await worker.query('begin')
+  const pid = await value(worker, 'select pg_backend_pid()')
+  await worker.query('rollback')
+  const listing = `select count(*) || ' ' || min(backend_start) from pg_stat_activity where pid = ${Number(pid)}`
+  const listed = await value(watcher, listing)
+  const hang = async (): Promise<void> => {
+    const [node, agent] = [await nodeOf(worker), await agentOf(worker)]
+    process.kill(agent, 'SIGSTOP')
+    await until('it has moved', async () => (await nodeOf(watcher)) !== node).finally(() =>
+      process.kill(agent, 'SIGCONT'),
+    )
+  }
+  for (const fault of [() => move(worker), async () => void process.kill(await agentOf(worker), 'SIGKILL'), hang]) {
+    const progress = { isOver: false }
+    const faulting = fault()
+      .then(() => value(worker, 'select pg_backend_pid()'))
+      .finally(() => (progress.isOver = true))
+    while (!progress.isOver) assert.notEqual(await value(watcher, listing), null)
+    assert.equal(await faulting, pid)
+    await waitForAllServing(cluster)
+    await until('it is listed once', async () => (await value(watcher, listing)) === listed)
+    assert.equal(await value(watcher, 'select pid from pg_locks where objid = 7 and granted'), pid)
+  }
+  assert.equal(await value(worker, 'select count(*)::int from pg_stat_ssl where pid = pg_backend_pid()'), 1)
+  const heard = once(worker, 'notification')
+  await worker.query('notify own')
+  assert.equal((await heard)[0].processId, pid)
+  await worker.query('discard all')
+  await move(worker)
+  assert.equal(await value(worker, 'select pg_backend_pid()'), pid)
+  const sleeping = outcomeOf(worker.query('select pg_sleep(60)'))
+  await until('it sleeps', () => value(watcher, `${listing} and wait_event = 'PgSleep'`).then(Boolean))
+  assert.equal(await value(watcher, `select pg_cancel_backend(${Number(pid)})`), true)
+  assert.equal(await sleeping, '57014')
+  const ended = once(worker, 'error')
+  assert.equal(await value(watcher, `select pg_terminate_backend(${Number(pid)}, 10000)`), true)
+  assert.equal((await ended)[0].code, '57P01')
+  assert.equal(await value(watcher, listing), null)
 })
 
 test('a session continues in an encoding that cannot express its prepared statement', { skip }, async () => {

@@ -26,7 +26,7 @@ import type { SessionControl, SessionRequest } from './protocol.ts'
 
 export interface HandoverOptions {
   readonly node: NodeId
-  readonly running: Pick<RunningNode, 'nodeApi' | 'inspector' | 'pidOffset'>
+  readonly running: Pick<RunningNode, 'nodeApi' | 'inspector' | 'pids'>
   readonly writeNodes: WriteNodeRegistry
   readonly query: Query
   readonly log: NodeLog
@@ -147,7 +147,7 @@ export class WriteNodeHandover {
       // The session may just have ended.
       const { address } = await control.call('describe', undefined).catch(() => ({ address: undefined }))
       const client = address === undefined ? 'unknown' : `${address.host}:${address.port}`
-      blockers.push({ pid: backendPid + this.#options.running.pidOffset, role, database, client, ...obstacle })
+      blockers.push({ pid: this.#options.running.pids.clusterPid(backendPid), role, database, client, ...obstacle })
     }
     return blockers
   }
@@ -187,7 +187,7 @@ export class WriteNodeHandover {
   async #expire(database: string): Promise<void> {
     const { log, running } = this.#options
     const late = [...this.#connections].filter(({ hasClaimed, request }) => hasClaimed && request.database === database)
-    const pids = late.map(({ request }) => request.backendPid + running.pidOffset)
+    const pids = late.map(({ request }) => running.pids.clusterPid(request.backendPid))
     log.warn({ database, pids }, 'sessions are still on the previous write node, and may conflict with the others')
     for (const { control } of late) control.notify('command', 'leave')
     // A session that does not respond has ended.

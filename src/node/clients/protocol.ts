@@ -173,7 +173,7 @@ export interface SessionService extends PoolServices, RegionCalls {
   started(): void
   submit(request: SubmitRequest): Promise<Outcome>
   /** @param upcall identifies the upcall in the calls that it causes */
-  handleNotice(notice: ErrorFields, upcall: number): { readonly isOurs: boolean; readonly hasTouched: boolean }
+  handleNotice(notice: ErrorFields, upcall: number): boolean
   upcallState(): Pick<UpcallRelay, 'readsFrom' | 'hasConditions'>
   backendIdle(): void
   transactionEnded(): void

@@ -68,12 +68,10 @@ export const createSessionService = (
   }
   database.localSessions.set(pid, local)
   let upcall = 0
-  let hasTouched = false
   const upcalls = services.upcalls({
     pid,
     end: () => control.notify('command', 'end'),
     connection: request.pooled || undefined,
-    touched: () => void (hasTouched = true),
     handleCommitStep: (words) => control.call('handleCommitStep', upcall, words),
     admitExternalCall: (call, repeatable) => control.call('admitExternalCall', upcall, call, repeatable),
   })
@@ -91,10 +89,9 @@ export const createSessionService = (
     handleNotice(notice, number) {
       const running = upcall
       upcall = number
-      hasTouched = false
       const isOurs = upcalls.handleNotice(notice)
       if (!isOurs) upcall = running
-      return { isOurs, hasTouched }
+      return isOurs
     },
     upcallState: () => ({ readsFrom: upcalls.readsFrom, hasConditions: upcalls.conditions.length > 0 }),
     backendIdle: () => upcalls.idle(),

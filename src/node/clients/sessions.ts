@@ -163,7 +163,8 @@ const program = { start: startSessionThread, module: entryPointPath('session-thr
 
 const threadOptionsOf = (options: SessionsOptions): ThreadOptions => {
   const { node, host, port, database, sessionsMax, agentSecret, tls, hbaFile } = options
-  const { server, pidOffset, numbers } = options.running
+  const { server, pids, numbers } = options.running
+  const pidOffset = pids.offset
   const [socketPath, memory] = [server.socketPath, numbers.memory]
   return { node, host, port, database, sessionsMax, agentSecret, tls, hbaFile, pidOffset, socketPath, memory }
 }

@@ -13,7 +13,7 @@
  * @module
  */
 import { AllwriteError, assert } from '../../core/errors.ts'
-import { isParseSetting } from '../../core/parse-settings.ts'
+import { isParseSetting } from '../../wire/pgwire/parse-settings.ts'
 import type { Position } from '../../core/ids.ts'
 import { isCancel, type ErrorFields } from '../../wire/pgwire/errors.ts'
 import type { SessionChange } from '../../wire/pgwire/report.ts'
@@ -43,6 +43,7 @@ import { SharedStatus } from './shared-status.ts'
 import { RequestPlacement } from './transaction/placement.ts'
 import { ProvenCode } from './transaction/proven-code.ts'
 import { isTransactionLockNotice, recordLock, SessionLockChanges } from './transaction/session-locks.ts'
+import { readPidNotice } from './backend/pid-notice.ts'
 import { SchemaVersionCheck } from './transaction/schema-version-check.ts'
 import { guardName } from '../statement/settings/read-only-guard.ts'
 import type { TransactionModes } from '../statement/contract.ts'
@@ -86,6 +87,8 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
   readonly input: ClientInput
   readonly channel: Channel
   readonly backendPid: number
+  /** The result of pg_backend_pid(), once the session has called that. */
+  #clusterPid: number | undefined
   readonly row: ConnectionRow | undefined
   readonly readOnlySetting: RequestedReadOnly
   readonly names = new StatementNames()
@@ -521,6 +524,13 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
   }
 
   handleAgentNotice(notice: ErrorFields): boolean {
+    const announced = readPidNotice(notice)
+    if (announced) {
+      this.#clusterPid = announced.pid ?? this.#clusterPid
+      this.out.reportNow({ pid: announced.isMovable ? 'movable' : 'immovable' })
+      this.reportSessionChange('pid')
+      return true
+    }
     if (isTransactionLockNotice(notice)) recordLock(this, 'advisory')
     // The report overtakes buffered output, because the pool needs it even if this node dies during the commit.
     this.request.sessionLocks ??= new SessionLockChanges((report) => this.out.reportNow(report))
@@ -529,7 +539,9 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
 
   notified(frame: Buffer): void {
     // Clients recognise their own notifications by comparing the sender with pg_backend_pid().
-    frame.writeInt32BE(frame.readInt32BE(5) + (this.options.pidOffset ?? 0), 5)
+    const sender = frame.readInt32BE(5)
+    const kept = sender === this.backendPid ? this.#clusterPid : undefined
+    frame.writeInt32BE(kept ?? sender + (this.options.pidOffset ?? 0), 5)
     reportNotifyPosition(this)
   }
 

@@ -190,8 +190,6 @@ export interface Session {
   reportShortage(): void
   /** Tells a pool, as soon as no request is running, that new clients must not use its existing connections. */
   reportOldDefaults(): void
-  /** Records that the running statement has changed session state that matters to a pool. */
-  touched(): void
   /** Records a call to an external service, or returns the error that forbids it (transaction/external-calls.ts). */
   admitExternalCall(call: string, repeatable: boolean): AllwriteError | undefined
   /** Handles an upcall of a COMMIT that pauses (transaction/paused-commit.ts). Resolves to true if the backend may continue. */

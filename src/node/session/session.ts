@@ -292,7 +292,6 @@ class ClientSession implements Session, FastPathHost {
   readonly blocksDatabaseCommand = (): void => void this.#reportIfIdle('blocksDatabaseCommand')
   readonly reportShortage = (): void => void this.#reportIfIdle('shortage')
   readonly surrenderLocks = (): Promise<void> => surrenderLocks(this.#core)
-  readonly touched = (): void => this.#core.reportSessionChange('code')
 
   reportOldDefaults(): void {
     this.#hasOldDefaults = !this.#reportIfIdle('oldDefaults')

@@ -43,6 +43,7 @@ import { recordInitialSettings } from './session/read-state.ts'
 import { ConnectionLost, ServerConnection } from './connections/server-connection.ts'
 import type { FailoverCounts, PoolLog, SessionContext } from './session/context.ts'
 import { abandonConnection } from './replay/abandon.ts'
+import { ClientCensus } from './connections/client-counts.ts'
 import { withinConnectionLimit } from './connections/connection-limit.ts'
 import {
   admitProxiesSql,
@@ -189,6 +190,7 @@ class ThreadPool implements Pool {
   readonly #administration: Administration
   readonly #balance: Rebalancer
   readonly #standIns: StandIns
+  readonly #census: ClientCensus
   readonly #moveControl: MoveControl
   readonly #writerClients: SharedNumbers<'clients'>
   readonly #sweep: NodeJS.Timeout
@@ -205,6 +207,7 @@ class ThreadPool implements Pool {
     hasClients: (database) => this.#clientPoolKeys().some((poolKey) => poolKey.database === database),
     hasBackend: (key) => this.#standIns.hasBackend(key),
     endClients: (key) => this.#standIns.endClients(key),
+    awaitStandIns: () => this.#standIns.provided(),
     connectToNamed: (text, target, own) =>
       connectToNamedDatabases(text, target, own, this.#clientPoolKeys(), this.#connections),
     makeRoom: (node) => this.#connections.makeRoom(node),
@@ -215,7 +218,9 @@ class ThreadPool implements Pool {
           (poolKey, { owner }) => (holder === 'node' || poolKey[holder] === login[holder]) && !(sparesOwned && owner),
         ),
       ),
-    countClients: (roleOid, database) => countClients(this.#threadClients, roleOid, database),
+    countClients: () => countClients(this.#threadClients),
+    takeCensus: () => this.#census.take(),
+    renewCensus: () => this.#census.renew(),
     renewOneOf: (node, holder, name) => this.#connections.renewOne(node, (poolKey) => poolKey[holder] === name),
     loginDefaults: (key) => {
       const poolKey = this.#poolKeys.find(key)
@@ -225,7 +230,7 @@ class ThreadPool implements Pool {
     lookup: (sql) => this.#controlConnectionOf(this.#options.database).lookup(sql),
     outcome: (database, id) => this.#controlConnectionOf(database).outcome(id, outcomeMsMax),
     forgetConnection: (database, id) => this.#controlConnectionOf(database).forget(id),
-    parkLocks: (database, claim) => this.#moveControl.parkLocks(database, claim),
+    park: (database, what, claim) => this.#moveControl.park(database, what, claim),
     markNotifications: (database) => this.#moveControl.markNotifications(database),
     readNotifications: (database, range) => this.#moveControl.readNotifications(database, range),
   }
@@ -280,6 +285,7 @@ class ThreadPool implements Pool {
       sessions: () => this.#sessions.keys(),
       targetOf: (poolKey) => this.#likelyTarget(poolKey),
     })
+    this.#census = new ClientCensus(siblings)
     this.#moveControl = new MoveControl(
       (database, sql) => this.#controlConnectionOf(database).query(sql, outcomeMsMax),
       options.progress,
@@ -408,6 +414,8 @@ class ThreadPool implements Pool {
     this.#closeControlConnections()
     this.#poolKeys.sweep(performance.now())
     this.#standIns.provide()
+    if (this.#siblings.index === 0)
+      this.#census.renew(!this.#options.routes.isOnlyProxy && this.#shared.get('clients') > 0)
     renewMarks(this.#sessions.keys(), this.#context)
     const { IdleClientTimeout } = this.#settings
     if (IdleClientTimeout === 0) return
@@ -502,8 +510,15 @@ class ThreadPool implements Pool {
     reader.gone.throwIfAborted()
     const client = { socket, roleOid: role.oid, database: names.database }
     this.#threadClients.add(client)
-    socket.once('close', () => this.#threadClients.delete(client))
-    return checkLogin(names, role, database, () => this.#siblings.call('all', 'countClients', role.oid, names.database))
+    let isLimited = false
+    socket.once('close', () => {
+      this.#threadClients.delete(client)
+      if (isLimited) this.#siblings.notify('first', 'renewCensus')
+    })
+    return checkLogin(names, role, database, async () => {
+      isLimited = true
+      return (await this.#siblings.call('first', 'takeCensus'))[0]!
+    })
   }
 
   /** The login waits briefly, so that its client's own GRANT does not collide with this one. If it fails, a later login tries again. */
@@ -709,6 +724,7 @@ class ThreadPool implements Pool {
       onClosed: () => {
         this.#connections.closed(connection)
         if (connection.terminated) void this.#standIns.terminated(poolKey)
+        else if (connection.isLeaving) this.#standIns.provideSoon()
       },
       onViolation: (error) =>
         this.#options.log.warn({ node: target.node, error: error.message }, 'a node violated the protocol'),

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import type { Census, ClientCount } from '../../login/client-counts.ts'
 import type { ThreadPlace } from '../../threads/group.ts'
 import type { RoleKeys } from './credentials.ts'
 import type { MarkRange } from './move/control.ts'
@@ -14,11 +15,6 @@ import type { Target } from '../contract.ts'
 export interface LoginNames {
   readonly user: string
   readonly database: string
-}
-
-export interface ClientCounts {
-  readonly ofRole: number
-  readonly ofDatabase: number
 }
 
 export type LimitHolder = keyof LoginNames | 'node'
@@ -43,6 +39,7 @@ export interface Member {
   /** See connections/stand-ins.ts. */
   hasBackend(key: string): boolean
   endClients(key: string): void
+  awaitStandIns(): Promise<void>
   /** See connections/database-presence.ts. */
   connectToNamed(text: string, target: Target, own: string): Promise<void>
   /** Closes the free connections to a node that keep another thread from having one. */
@@ -53,16 +50,18 @@ export interface Member {
    */
   closeOneOf(node: number, holder: LimitHolder, login: LoginNames, sparesOwned?: boolean): boolean
   /** Counts the thread's clients on all endpoints. */
-  countClients(roleOid: number, database: string): ClientCounts
+  countClients(): ClientCount[]
   /** Closes a busy connection of a role or database when its transaction ends. */
   renewOneOf(node: number, holder: keyof LoginNames, name: string): void
   /** Returns what a login with this pool key has found out from a server. */
   loginDefaults(key: string): LoginFacts | undefined
   // Only the first thread has control connections.
+  takeCensus(): Promise<Census>
+  renewCensus(): void
   lookup(sql: string): Promise<string | null | undefined>
   outcome(database: string, connection: string): Promise<number | undefined>
   forgetConnection(database: string, connection: string): void
-  parkLocks(database: string, claim: string): Promise<boolean>
+  park(database: string, what: 'locks' | 'pids', claim: string): Promise<boolean>
   markNotifications(database: string): Promise<boolean>
   readNotifications(database: string, range: MarkRange): Promise<Notification[] | undefined>
 }

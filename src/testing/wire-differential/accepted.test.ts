@@ -31,8 +31,9 @@ test('the errors of a failover are accepted only after a kill', () => {
   }
 })
 
-test('a session must survive a kill with its locks, LISTEN and PREPARE', () => {
-  const history = 'begin\ndelete from @.t\nlisten a\nprepare p as select\nselect pg_advisory_lock(1)\n'
+test('a session must survive a kill with its locks, LISTEN, PREPARE and PID', () => {
+  const history =
+    'begin\ndelete from @.t\nlisten a\nprepare p as select\nselect pg_advisory_lock(1), pg_backend_pid()\n'
   assert(!isAccepted('E 57P01 FATAL # pinned', { fault: 'kill', history }))
 })
 

@@ -26,7 +26,7 @@ export interface AcceptedDifference {
   readonly applies: (circumstances: Circumstances, event: string) => boolean
 }
 
-const movableState = /advisory_(un)?lock|^listen|^prepare/m
+const movableState = /advisory_(un)?lock|pg_backend_pid|^listen|^prepare/m
 const immovableState = /^create temp|with hold|^set (local )?role/m
 /** Functions, triggers, DDL and COPY. */
 const mayChangeState = /@\.\w+\(|set_config|@\.(audited|booked)|^(do|copy|create|alter|drop|truncate) /m

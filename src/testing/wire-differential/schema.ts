@@ -86,6 +86,7 @@ export const selectLists = "select id || '|' || items from @.lists"
 export const generatedValues = [
   { placeholder: '%xmin', pattern: /(?<=xmin:)\d+/g, absent: '0000000000', isLocal: true },
   { placeholder: '%ctid', pattern: /(?<=ctid:)\(\d+,\d+\)/g, absent: '(4000000000,0)', isLocal: true },
+  { placeholder: '%pid', pattern: /\bpid:\d+/g, absent: 'pid:0' },
   { placeholder: '%id', pattern: /\b7\d{12}\b/g, absent: '1000000000000' },
   { placeholder: '%clock', pattern: /\b[1-8]\d{15}\b/g, absent: '9000000000000000' },
   {

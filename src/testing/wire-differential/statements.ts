@@ -159,6 +159,11 @@ export const statements: Readonly<Record<string, (context: Context) => readonly 
     ['advisory_lock', 'advisory_unlock', 'advisory_xact_lock', 'try_advisory_lock'].map(
       (call) => `select pg_${call}(%n, ${lock})`,
     ),
+  pid: () => [
+    "select 'pid:' || pg_backend_pid()",
+    "insert into @.log values (0, 'pid:' || pg_backend_pid())",
+    'select count(*) from pg_stat_activity where pid = pg_backend_pid()',
+  ],
   'shared-advisory': () =>
     ['try_advisory_lock', 'try_advisory_xact_lock', 'advisory_unlock'].map((call) => `select pg_${call}(%n, 0)`),
   function: ({ key, session }) => [

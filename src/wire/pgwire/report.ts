@@ -14,12 +14,14 @@ import { frame } from './messages.ts'
  * - `incidental`: it calls none, but the server may run some for it, such as an event trigger.
  * - `cursor`: it moves or closes a cursor.
  * - `locks`: it changes nothing but session-level advisory locks.
+ * - `pid`: it has read the session's process ID.
  */
 export type SessionChange =
   | 'code'
   | 'incidental'
   | 'cursor'
   | 'locks'
+  | 'pid'
   | 'prepare'
   | `setting ${string}`
   | `discard ${string}`
@@ -53,7 +55,7 @@ export interface Report {
   readonly revokes?: number
   /** The next DEALLOCATE drops this prepared statement if it succeeds. The name's bytes are decoded as latin1. */
   readonly deallocates?: string
-  /** Follows a PREPARE. The name is as in `deallocates`, and the settings are those of core/parse-settings.ts. */
+  /** Follows a PREPARE. The name is as in `deallocates`, and the settings are those of parse-settings.ts. */
   readonly prepared?: { readonly name: string; readonly settings: Readonly<Record<string, string>> }
   /** The result of `allwrite.sequence_values()`, or an empty string if the next statement may allocate values. */
   readonly sequenceValues?: string
@@ -64,6 +66,8 @@ export interface Report {
   readonly effect?: 'externalCall' | 'procedure' | 'locksChanged' | 'locksRestored'
   /** Urgent. The session's count of an advisory lock (`space:key:shared`) has changed, or it has released all of them. */
   readonly lockChange?: { readonly lock: string; readonly by: number } | 'none'
+  /** Urgent. The session has read its process ID, which the cluster now lists under this connection if it is `movable` (ADR 52). */
+  readonly pid?: 'movable' | 'immovable'
   /** Accompanies an `externalCall` that stands for code which may act outside the database, possibly only in its COMMIT. */
   readonly isExternalCode?: true
   /** The results that follow may show the client that it has this lock. */

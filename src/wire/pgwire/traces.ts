@@ -8,7 +8,7 @@ import type { Report } from './report.ts'
 export interface Traces {
   /** Precedes a SET LOCAL that defines this custom setting. */
   readonly defines?: string
-  /** Precedes a SET LOCAL of a setting in core/parse-settings.ts. */
+  /** Precedes a SET LOCAL of a setting in parse-settings.ts. */
   readonly setsParseSetting?: true
   /** Precedes a SHOW. The position of the database's last DDL that the agent has seen, or of the transaction's own. */
   readonly schemaChangedAt?: number

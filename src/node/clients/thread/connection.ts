@@ -135,7 +135,7 @@ const startSession = (context: ThreadContext, opened: Opened): Running<SessionCo
   const { start, database, service, status } = opened
   const nodeApi = new RemoteNodeApi(context.view, database, service, status)
   const reservation = new RemoteReservation(service, 0)
-  const upcalls = new RemoteUpcalls(service, () => session.touched())
+  const upcalls = new RemoteUpcalls(service)
   const session: Session = runSession(
     { ...start, consistencyUnknown: true },
     { ...optionsOf(context, opened), nodeApi, reservation, upcalls },

@@ -17,26 +17,22 @@ export class RemoteUpcalls implements UpcallRelay {
   /** The number of the upcall for whose response the backend may be waiting. */
   current: number | undefined
   readonly #service: Remote<SessionService>
-  readonly #onTouched: () => void
   #count = 0
   #hasAskedInTransaction = false
   /** Undefined if an upcall may have changed it. */
   #state: State | undefined = { readsFrom: undefined, hasConditions: false }
 
-  /** @param onTouched called if an upcall has changed session state that matters to a pool */
-  constructor(service: Remote<SessionService>, onTouched: () => void) {
+  constructor(service: Remote<SessionService>) {
     this.#service = service
-    this.#onTouched = onTouched
   }
 
   handleNotice(notice: ErrorFields): boolean {
     if (notice.sqlState !== upcallSqlState) return false
     const running = this.current
     this.current = ++this.#count
-    const { isOurs, hasTouched } = this.#service.callSync('handleNotice', notice, this.current)
+    const isOurs = this.#service.callSync('handleNotice', notice, this.current)
     if (isOurs) this.#hasAskedInTransaction = true
     else this.current = running
-    if (hasTouched) this.#onTouched()
     return isOurs
   }
 

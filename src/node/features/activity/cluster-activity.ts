@@ -9,18 +9,18 @@
  *
  * @module
  */
+import { setTimeout as delay } from 'node:timers/promises'
 import pg from 'pg'
-import { queryOf, type NodeServices, type Query } from '../../feature-api.ts'
-import { parkedHolder, readLastKnown } from './last-known.ts'
+import { lockLeaseMs } from '../../../core/write-nodes.ts'
+import { queryOf, type NodeServices, type ProcessIds, type Query } from '../../feature-api.ts'
+import { mayBeMoving, readLastKnown, readMoving, type Database } from './last-known.ts'
 import type { Snapshots } from './merge.ts'
 import { localizeLocks, nameObjects, type ObjectNames } from './object-ids.ts'
 import { createSharedRuns } from '../../../core/shared-runs.ts'
 import { readSnapshot, type Detail, type Snapshot } from './snapshot.ts'
 
-export interface Database {
-  readonly oid: string
-  readonly query: Query
-}
+/** How often a signal looks for a session that is between two backends, in ms. */
+const movingPollMs = 25
 
 export interface SignalRequest {
   readonly pid: number
@@ -41,6 +41,7 @@ export interface SignalResult {
 type Gathered<Result> = Result & { readonly missing: readonly number[] }
 
 export interface ClusterActivity {
+  readonly pids: ProcessIds
   /** The backends that are waiting for a result. The caller maintains this set. */
   readonly readers: Set<number>
   /** Makes a database available for name lookups, until the returned function is called. */
@@ -51,7 +52,8 @@ export interface ClusterActivity {
     database: Database,
     regions?: 'all regions',
   ): Promise<Gathered<{ readonly snapshots: Snapshots }>>
-  signal(request: SignalRequest): Promise<Gathered<SignalResult>>
+  /** Waits for a session of the database that is moving. */
+  signal(request: SignalRequest, database: Database): Promise<Gathered<SignalResult>>
   /** Passes a backend's request to the feature that handles local peer requests of this type. */
   forward(type: string, body: unknown): Promise<unknown>
 }
@@ -84,7 +86,7 @@ export const connectOnDemand = ({ server, closing }: NodeServices): Query => {
 }
 
 export const createClusterActivity = (services: NodeServices, query: Query): ClusterActivity => {
-  const { node, peers, pidOffset, clients } = services
+  const { node, peers, pids, clients } = services
   const readers = new Set<number>()
   const databases = new Set<Database>()
   const localRuns = createSharedRuns<Snapshot>()
@@ -95,9 +97,9 @@ export const createClusterActivity = (services: NodeServices, query: Query): Clu
   const readHere = (detail: Detail): Promise<Snapshot> =>
     localRuns(detail, () => readSnapshot({ ...services, query, readers }, detail))
 
-  const sendSignal = async ({ pid, signal, sender }: SignalRequest): Promise<SignalResult> => {
+  const sendSignal = async (local: number, { signal, sender }: SignalRequest): Promise<SignalResult> => {
     try {
-      const [row] = await query('SELECT allwrite.signal_session($1, $2, $3) AS sent', [pid - pidOffset, signal, sender])
+      const [row] = await query('SELECT allwrite.signal_session($1, $2, $3) AS sent', [local, signal, sender])
       return { sent: row?.['sent'] == null ? null : row['sent'] === 't' }
     } catch (error) {
       if (!(error instanceof pg.DatabaseError) || error.severity !== 'ERROR') throw error
@@ -106,11 +108,13 @@ export const createClusterActivity = (services: NodeServices, query: Query): Clu
   }
 
   const signalHere = async (request: SignalRequest): Promise<SignalResult> => {
-    const status = clients.get(request.pid - pidOffset)?.status
-    if (request.signal !== 'terminate' || status?.isTerminated !== false) return sendSignal(request)
+    const local = pids.localPid(request.pid)
+    if (local === undefined) return { sent: null }
+    const status = clients.get(local)?.status
+    if (request.signal !== 'terminate' || status?.isTerminated !== false) return sendSignal(local, request)
     // The session may end before the server has responded, so it is marked first.
     status.isTerminated = true
-    const result = await sendSignal(request)
+    const result = await sendSignal(local, request)
     status.isTerminated = result.sent === true
     return result
   }
@@ -150,7 +154,23 @@ export const createClusterActivity = (services: NodeServices, query: Query): Clu
       void Promise.all(sending).then(() => resolve({ sent: null, missing }))
     })
 
+  const signalAnywhere = async (request: SignalRequest): Promise<Gathered<SignalResult>> => {
+    const all = [node, ...services.topology().others]
+    const likely = clients.has(pids.localPid(request.pid) ?? 0)
+      ? [node]
+      : all.filter((other) => knownPids.get(other)?.has(request.pid))
+    const first = await signalOn(likely, request)
+    if (first.sent !== null) return first
+    // The session may have left a node that does not respond.
+    const second = await signalOn(
+      all.filter((other) => !likely.includes(other)),
+      request,
+    )
+    return second.sent === null ? { ...second, missing: [...first.missing, ...second.missing] } : second
+  }
+
   return {
+    pids,
     readers,
     forward: (type, body) => peers.call(type, body),
     addDatabase(database) {
@@ -166,25 +186,25 @@ export const createClusterActivity = (services: NodeServices, query: Query): Clu
         readHere(detail),
         Promise.all(others.map(async (other) => (isAsked(other) ? readOther(other, detail, database) : undefined))),
       ])
-      const complete = others.map(async (other, index) => remote[index] ?? readLastKnown(database.query, other))
-      const missing = others.filter((other, index) => isAsked(other) && remote[index] === undefined)
-      const parked = detail === 'locks' ? (await readLastKnown(database.query, parkedHolder)).locks : []
-      return {
-        snapshots: [{ ...local, locks: [...local.locks, ...parked] }, ...(await Promise.all(complete))],
-        missing,
-      }
-    },
-    async signal(request) {
-      const all = [node, ...services.topology().others]
-      const likely = clients.has(request.pid - pidOffset)
-        ? [node]
-        : all.filter((other) => knownPids.get(other)?.has(request.pid))
-      const first = await signalOn(likely, request)
-      if (first.sent !== null || first.missing.length > 0) return first
-      return signalOn(
-        all.filter((other) => !likely.includes(other)),
-        request,
+      const complete = await Promise.all(
+        others.map(async (other, index) => remote[index] ?? readLastKnown(database, other)),
       )
+      const missing = others.filter((other, index) => isAsked(other) && remote[index] === undefined)
+      const moving = await readMoving(database, [local, ...complete], detail === 'locks')
+      const [processes, locks] = [
+        [...local.processes, ...moving.processes],
+        [...local.locks, ...moving.locks],
+      ]
+      return { snapshots: [{ ...local, processes, locks }, ...complete], missing }
+    },
+    async signal(request, database) {
+      const untilMs = services.now() + lockLeaseMs
+      for (;;) {
+        const result = await signalAnywhere(request)
+        if (result.sent !== null || services.now() > untilMs || !(await mayBeMoving(database, request.pid)))
+          return result
+        await delay(movingPollMs)
+      }
     },
   }
 }

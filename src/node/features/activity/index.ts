@@ -1,7 +1,8 @@
 /** Extends pg_stat_activity, pg_locks, pg_blocking_pids() and the signalling functions to the sessions of all nodes (cluster-activity.ts), and samples the load. */
 import { proxyRole } from '../../../login/proxy-token.ts'
-import { moveBuiltinSql, pidsPerMachine, sqlFile, upcallSqlState, type Feature } from '../../feature-api.ts'
+import { moveBuiltinSql, sqlFile, upcallSqlState, type Feature } from '../../feature-api.ts'
 import { connectOnDemand, createClusterActivity } from './cluster-activity.ts'
+import { serveClientCounts } from './client-counts.ts'
 import { startLoadSampler } from './load-sampler.ts'
 import { executeRequest } from './requests.ts'
 import { createActivityUpcalls, createResponseDir, responseDirName } from './upcall.ts'
@@ -10,9 +11,10 @@ export const activity: Feature = {
   builtinSql: [
     sqlFile('features/activity/upcall.sql', { upcallSqlState, responseDirName }),
     sqlFile('features/activity/object-ids.sql'),
-    sqlFile('features/activity/views.sql', { pidsPerMachine }),
+    sqlFile('features/activity/views.sql'),
     sqlFile('features/activity/signals.sql', { proxyRole }),
     sqlFile('features/activity/global-database.sql'),
+    sqlFile('features/activity/client-counts.sql'),
     ...['client_addr', 'client_port', 'server_addr', 'server_port'].map((name) => moveBuiltinSql(`inet_${name}`, '')),
     sqlFile('features/activity/client-connection.sql'),
   ].join(''),
@@ -20,11 +22,12 @@ export const activity: Feature = {
     const serverQuery = connectOnDemand(node)
     const cluster = createClusterActivity(node, serverQuery)
     const latestLoad = startLoadSampler(node, serverQuery)
+    serveClientCounts(node)
     const dir = createResponseDir(node.server.socketPath)
     return {
       monitor: () => ({ status: () => ({ load: latestLoad() }) }),
-      serve({ oid, query, onClose, onLost }) {
-        const database = { oid: String(oid), query }
+      serve({ oid, query, nodeApi, onClose, onLost }) {
+        const database = { oid: String(oid), query, nodeApi }
         onClose(cluster.addDatabase(database))
         return {
           upcalls: ({ pid }) => [

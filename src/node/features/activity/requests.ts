@@ -6,7 +6,8 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import { nodeId, nodeName } from '../../../core/ids.ts'
-import type { ClusterActivity, Database } from './cluster-activity.ts'
+import type { ClusterActivity } from './cluster-activity.ts'
+import type { Database } from './last-known.ts'
 import { mergeLocks, mergeProcesses, restrictTo, type Reader } from './merge.ts'
 
 export interface ActivityRequest {
@@ -27,11 +28,24 @@ export const executeRequest = async (
     missing: missing.map((node) => nodeName(nodeId(node))).join(', '),
   })
   const [type = '', ...words] = String(about).split(' ')
-  if (type === 'sequence-positions' || type === 'missed-notifications' || type === 'slots')
+  if (['sequence-positions', 'missed-notifications', 'slots', 'client-counts'].includes(type))
     return respond(await activity.forward(type, { databaseOid: database.oid, role: reader.name, words }))
   switch (about) {
     case 'local sessions':
       return respond(restrictTo(reader, mergeProcesses(await activity.readLocal())))
+    case 'local backends': {
+      const processes = mergeProcesses(await activity.readLocal())
+      return respond(
+        restrictTo(
+          reader,
+          processes.map((one) => ({ ...one, pid: activity.pids.localPid(one.pid) ?? one.pid })),
+        ),
+      )
+    }
+    case 'local pid':
+      return respond(activity.pids.localPid(Number(pid)) ?? null)
+    case 'cluster pid':
+      return respond(activity.pids.clusterPid(Number(pid)))
     case 'sessions':
     case 'sessions and blockers': {
       const { snapshots, missing } = await (about === 'sessions'
@@ -52,7 +66,7 @@ export const executeRequest = async (
     case 'terminate':
     case 'probe': {
       if (typeof pid !== 'number' || pid <= 0) return respond({ sent: null })
-      const { missing, ...result } = await activity.signal({ pid, signal: about, sender: reader.name })
+      const { missing, ...result } = await activity.signal({ pid, signal: about, sender: reader.name }, database)
       return respond({ ...result, ended: result.sent === null && missing.length === 0 }, missing)
     }
     default:

@@ -24,7 +24,9 @@ REVOKE ALL ON FUNCTION allwrite.signal_session(integer, text, name) FROM PUBLIC;
 CREATE OR REPLACE FUNCTION allwrite.signal_backend(target integer, signal text, timeout bigint) RETURNS boolean
 LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  local_pid integer := greatest(target, 0) - allwrite.cluster_pid(0);
+  local_pid integer := CASE
+    WHEN allwrite.sees_cluster() THEN coalesce(allwrite.ask_cluster('local pid', target) #>> '{}', '0')::integer
+    ELSE greatest(target, 0) - allwrite.cluster_pid(0) END;
   protected boolean := CASE WHEN session_user = 'allwrite' THEN false ELSE allwrite.is_cluster_connection(local_pid) END;
   started timestamptz := clock_timestamp();
   result json;
@@ -40,7 +42,7 @@ BEGIN
     IF signal = 'cancel' THEN RETURN allwrite.raw_pg_cancel_backend(local_pid); END IF;
     IF NOT allwrite.has_agent() THEN RETURN allwrite.raw_pg_terminate_backend(local_pid, timeout); END IF;
     -- The agent terminates even a local session, because a pool that it has not told would continue the session on another connection.
-    target := local_pid + current_setting('allwrite.pid_offset')::integer;
+    IF NOT allwrite.sees_cluster() THEN target := allwrite.ask_cluster('cluster pid', local_pid) #>> '{}'; END IF;
   END IF;
 
   IF protected IS NOT NULL OR allwrite.sees_cluster() THEN result := allwrite.ask_cluster(signal, target); END IF;

@@ -58,21 +58,21 @@ export interface Snapshot {
 /** What a snapshot includes. Reading locks briefly blocks the server's lock manager, so `sessions` omits them, and `blockers` returns only advisory locks. */
 export type Detail = 'sessions' | 'blockers' | 'locks'
 
-/** Takes the PID offset and the detail. `age()` counts back from the next transaction ID. */
+/** Takes the detail. `age()` counts back from the next transaction ID. */
 const snapshotSql = `SELECT json_build_object(
   'nextXid', (age('3'::xid)::int8 + 3) & 4294967295,
   'processes', ARRAY(SELECT to_json(p) FROM (
-    SELECT datid, datname, pid + $1 AS pid, leader_pid + $1 AS leader_pid, usename, application_name, client_port, backend_start, xact_start,
+    SELECT datid, datname, pid, leader_pid, usename, application_name, client_port, backend_start, xact_start,
            query_start, state_change, wait_event_type, wait_event, state, backend_xid, backend_xmin, query_id::text, query, backend_type,
            CASE WHEN usename IN ('${agentRole}', '${proxyRole}') THEN 'cluster' WHEN backend_type IN ('client backend', 'walsender') THEN 'client'
                 WHEN backend_type = 'parallel worker' THEN 'worker' ELSE 'server' END AS kind,
-           ARRAY(SELECT b + $1 FROM unnest(CASE WHEN $2 <> 'sessions' AND wait_event_type = 'Lock' THEN allwrite.raw_pg_blocking_pids(pid) END) b) AS blocked_by
+           ARRAY(SELECT b FROM unnest(CASE WHEN $1 <> 'sessions' AND wait_event_type = 'Lock' THEN allwrite.raw_pg_blocking_pids(pid) END) b) AS blocked_by
       FROM pg_stat_activity WHERE pid <> allwrite.raw_pg_backend_pid()) p),
   'locks', ARRAY(SELECT to_json(l) FROM (
-    SELECT locktype, database, relation, page, tuple, virtualxid, transactionid, classid, objid, objsubid, virtualtransaction, pid + $1 AS pid,
+    SELECT locktype, database, relation, page, tuple, virtualxid, transactionid, classid, objid, objsubid, virtualtransaction, pid,
            mode, granted, fastpath, waitstart
       FROM pg_lock_status()
-     WHERE $2 <> 'sessions' AND ($2 = 'locks' OR locktype = 'advisory') AND pid IS DISTINCT FROM allwrite.raw_pg_backend_pid()) l))::text AS snapshot`
+     WHERE $1 <> 'sessions' AND ($1 = 'locks' OR locktype = 'advisory') AND pid IS DISTINCT FROM allwrite.raw_pg_backend_pid()) l))::text AS snapshot`
 
 /** Returns the server's text of a session's query, unless that may be one of Allwrite's own statements. */
 export const clientQuery = (query: string, { statement }: SessionActivity): string =>
@@ -96,7 +96,7 @@ const clientColumns = ({ state, query }: Process, activity: SessionActivity): ob
   return isInTransaction ? shown : { ...shown, state: 'idle', xact_start: null }
 }
 
-export interface SnapshotSources extends Pick<NodeServices, 'node' | 'pidOffset' | 'clients' | 'lockReporters'> {
+export interface SnapshotSources extends Pick<NodeServices, 'node' | 'pids' | 'clients' | 'lockReporters'> {
   readonly query: Query
   /** The backends that are polling for a monitoring view's rows. They are shown as running, not as sleeping. */
   readonly readers: ReadonlySet<number>
@@ -109,21 +109,30 @@ export const describeClients = async (
   new Map(await Promise.all([...clients].map(async ([pid, client]) => [pid, await client.describe()] as const)))
 
 export const readSnapshot = async (sources: SnapshotSources, detail: Detail): Promise<Snapshot> => {
-  const { node, pidOffset, clients, readers } = sources
+  const { node, pids, clients, readers } = sources
   const earlierReaders = new Set(readers)
-  const [row] = await sources.query(snapshotSql, [pidOffset, detail])
+  const [row] = await sources.query(snapshotSql, [detail])
   const read = JSON.parse(row?.['snapshot'] ?? '') as Pick<Snapshot, 'nextXid' | 'processes' | 'locks'>
   const described = await describeClients(clients)
   const processes = read.processes.map((process): Process => {
-    const pid = process.pid - pidOffset
+    const { pid, leader_pid: leader, blocked_by: blockers } = process
     const { address, activity } = described.get(pid) ?? {}
     return {
       ...process,
+      pid: pids.clusterPid(pid),
+      leader_pid: typeof leader === 'number' ? pids.clusterPid(leader) : null,
+      // A prepared transaction blocks as zero.
+      blocked_by: blockers.map((blocker) => blocker && pids.clusterPid(blocker)),
+      backend_start: pids.startOf(pid) ?? process['backend_start'],
       ...(address && { client_addr: address.host, client_port: address.port }),
       ...(activity && { ...clientColumns(process, activity), client_kind: activity.client }),
       ...((earlierReaders.has(pid) || readers.has(pid)) && { wait_event_type: null, wait_event: null }),
     }
   })
   const reports = [...sources.lockReporters].flatMap((report) => report())
-  return { ...read, node, processes, reports: reports.map((report) => ({ ...report, pid: report.pid + pidOffset })) }
+  const withClusterPid = <Row extends { readonly pid: number | null }>(row: Row): Row => ({
+    ...row,
+    pid: row.pid && pids.clusterPid(row.pid),
+  })
+  return { ...read, node, processes, locks: read.locks.map(withClusterPid), reports: reports.map(withClusterPid) }
 }

@@ -24,9 +24,10 @@ SELECT node, datid, datname, pid, leader_pid, usesysid, usename, application_nam
   FROM allwrite.processes('sessions and blockers') WHERE kind = 'client';
 
 CREATE OR REPLACE VIEW allwrite.sessions AS
-SELECT node, allwrite.cluster_pid(pid % @pidsPerMachine@) AS pid, datname, usename, application_name, client_addr, client_port,
+SELECT node, pid, datname, usename, application_name, client_addr, client_port,
        backend_start, xact_start, query_start, state_change, wait_event_type, wait_event, state, backend_type, query
-  FROM allwrite.processes('local sessions') WHERE kind = 'client' AND datname = current_database();
+  FROM allwrite.processes(CASE WHEN allwrite.sees_cluster() THEN 'local sessions' ELSE 'local backends' END)
+ WHERE kind = 'client' AND datname = current_database();
 GRANT SELECT ON allwrite.activity, allwrite.sessions TO PUBLIC;
 DROP TABLE IF EXISTS allwrite.session_client;
 

@@ -9,13 +9,11 @@ import {
   removeDeadNode,
   freeLock,
   isFree,
-  orphanHolder,
-  parkedHolder,
   type LockState,
   type LockUpdate,
   type Strength,
 } from './lock-state.ts'
-import { lockLeaseMs } from '../../../core/write-nodes.ts'
+import { lockLeaseMs, orphanHolder, parkedHolder } from '../../../core/write-nodes.ts'
 import { heartbeatMs, isRolledBack, type InternalTransactions, type LeaseKind, type Query } from '../../feature-api.ts'
 
 /** Identifies a lock as `space key`, with the values of pg_locks. See features/advisory-locks/schema.sql. */
@@ -157,7 +155,7 @@ const removeNode = (run: Run, node: number): Promise<LockStates> =>
   )
 
 /**
- * Selects the holders of the locks that node $1 waits for, and all stand-in holders. The heartbeat includes the lock and its grant
+ * Selects the holders of the locks that node $1 waits for, and the parked and orphan holders. The heartbeat includes the lock and its grant
  * generation, because a node that holds each grant only briefly writes no heartbeats.
  */
 const awaitedHoldersSql = `SELECT h.node, concat_ws(' ', b.beats, l.space, l.key, l.state ->> 'turn') AS heartbeat

@@ -4,10 +4,11 @@
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
+import { parkedHolder } from '../../../core/write-nodes.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import type { LockCache } from './lock-cache.ts'
 import { lockTable } from './lock-rows.ts'
-import { parkedHolder, strengthOf, type Acquirer, type Destination } from './lock-state.ts'
+import { strengthOf, type Acquirer, type Destination } from './lock-state.ts'
 import type { LockRequest } from './lock.ts'
 import { parseClaim, type LockClaim } from './takeover.ts'
 import {

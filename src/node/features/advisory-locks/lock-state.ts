@@ -15,6 +15,7 @@
  *
  * @module
  */
+import { orphanHolder, parkedHolder } from '../../../core/write-nodes.ts'
 
 /** Lock strengths, weakest first. */
 const strengths = ['none', 'shared', 'exclusive'] as const
@@ -26,11 +27,6 @@ export interface NodeLockRequest {
   /** True for pg_try_advisory_lock(), which fails instead of waiting for a session. */
   readonly tries: boolean
 }
-
-/** Stands in `holders` for the sessions that their pool is taking to another node. */
-export const parkedHolder = 0
-/** Stands for the sessions of a failed node until their pool has parked them. */
-export const orphanHolder = -1
 
 /** A pooled session that may hold the lock at session level. It stays listed after it has released the lock. */
 export interface Listing {
@@ -127,7 +123,7 @@ const without = (state: LockState, node: number): LockState => {
   return { ...state, holders, shared: holders.length > 0 && state.shared }
 }
 
-/** Removes the listings that the holders rule out, and the stand-in holders that have no listing left. */
+/** Removes the listings that the holders rule out, and the parked and orphan holders that have no listing left. */
 const pruned = (state: LockState): LockState => {
   const listings = state.listings.filter(
     ({ node, shared }) => state.holders.includes(node) && (shared || !state.shared),

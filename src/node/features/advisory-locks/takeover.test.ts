@@ -1,5 +1,6 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { orphanHolder, parkedHolder } from '../../../core/write-nodes.ts'
 import { fc } from '../../../core/testing/property.ts'
 import {
   applyLockUpdate,
@@ -7,8 +8,6 @@ import {
   freeLock,
   heldStrength,
   isConfirmed,
-  orphanHolder,
-  parkedHolder,
   removeDeadNode,
   strengthOf,
   type Acquirer,

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { isParseSetting } from '../../../core/parse-settings.ts'
+import { isParseSetting } from '../../../wire/pgwire/parse-settings.ts'
 import { tracesReport } from '../../../wire/pgwire/traces.ts'
 import type { Feature, Plan, SessionHandle } from '../../feature-api.ts'
 

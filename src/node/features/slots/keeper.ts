@@ -216,7 +216,7 @@ export class SlotKeeper {
     { position, current, expect, discard, wantsProgress }: Survey,
     signal: AbortSignal,
   ): Promise<NodeReport> {
-    const { node, order, pidOffset } = this.#node
+    const { node, order, pids } = this.#node
     const { copies, labeller } = this
     await order.whenApplied(toPosition(position), signal)
     const discarded = copies.all.find(({ name }) => node === discard?.node && name === discard.copy)
@@ -227,7 +227,7 @@ export class SlotKeeper {
     return {
       node,
       current: formatLsn(labeller.current),
-      holders: Array.from(this.leases, ([pid, id]) => ({ id, pid: pid + pidOffset })),
+      holders: Array.from(this.leases, ([pid, id]) => ({ id, pid: pids.clusterPid(pid) })),
       copies: copies.all.map(({ id, name, from }) => {
         const confirmed = this.slots.find((slot) => slot.id === id)?.confirmed ?? 0n
         return { id, name, from: formatLsn(from), skipTo: formatLsn(copies.serverLsnOf(confirmed)) }

@@ -132,7 +132,7 @@ export class SlotOperations {
     if (slot === undefined) throw missing
     const inUse = (holder: number) => slotError(inUseState, `replication slot "${name}" is active for PID ${holder}`)
     const local = slot.ownerPid ?? leases.keys().find((other) => leases.get(other) === slot.id) ?? pid
-    if (local !== pid) throw inUse(local + this.#host.pidOffset)
+    if (local !== pid) throw inUse(this.#host.pids.clusterPid(local))
     leases.set(pid, slot.id)
     try {
       const result = await this.#keeper.survey({ wantsProgress })

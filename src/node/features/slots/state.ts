@@ -60,7 +60,7 @@ export class SlotState {
         confirmed: formatLsn(confirmed),
         is_lost: isLost,
         is_temporary: ownerPid !== undefined,
-        pid: ownerPid === undefined ? holders.find((one) => one.id === id)?.pid : ownerPid + this.#node.pidOffset,
+        pid: ownerPid === undefined ? holders.find((one) => one.id === id)?.pid : this.#node.pids.clusterPid(ownerPid),
       })),
     }
   }

@@ -5,7 +5,7 @@
  * @module
  */
 import { cancelledError } from '../../../core/errors.ts'
-import { mayHaveLiteral } from '../../../core/parse-settings.ts'
+import { mayHaveLiteral } from '../../../wire/pgwire/parse-settings.ts'
 import { parse } from '../../../wire/pgwire/messages.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { errorFrame } from '../protocol/errors.ts'

@@ -73,7 +73,7 @@ export class StatementNames {
   /** Whether the last Parse of each statement has declared parameter types. */
   readonly #declaresTypes = new NameMap<boolean>()
   readonly #descriptions = new NameMap<StatementDescription>()
-  /** The statements that were parsed under the session's current settings (core/parse-settings.ts). */
+  /** The statements that were parsed under the session's current settings (wire/pgwire/parse-settings.ts). */
   readonly #current = new NameMap<true>()
   /** The number of times that all of the backend's prepared statements may have been removed. */
   forgotten = 0

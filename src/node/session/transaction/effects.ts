@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { isParseSetting } from '../../../core/parse-settings.ts'
+import { isParseSetting } from '../../../wire/pgwire/parse-settings.ts'
 import type { RoundTripResult } from '../backend/channel.ts'
 import type { Core } from '../core.ts'
 import type {

@@ -90,7 +90,7 @@ export class Transaction {
   maySkipWrites = false
   /** See `Reach.locksWeakly`. */
   mayLockWeakly = false
-  /** True if a command has set one of the settings in core/parse-settings.ts. */
+  /** True if a command has set one of the settings in wire/pgwire/parse-settings.ts. */
   hasSetParseSetting = false
   /** True if it may have requested row or table locks explicitly (session-locks.ts). */
   holdsLocalLocks = false

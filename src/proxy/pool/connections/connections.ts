@@ -341,9 +341,9 @@ export class Connections {
    * Prepares a node for an arriving session. Opens another connection if possible, so that the session does not take
    * one from the sessions already there. Returns false if the session cannot move now.
    */
-  async prepare(target: Target, poolKey: PoolKey): Promise<boolean> {
+  async prepare(target: Target, poolKey: PoolKey, isPaced = true): Promise<boolean> {
     if (this.#options.routes.paused || this.#holds(poolKey)) return false
-    return this.#node(target.node).prepare(target, poolKey)
+    return this.#node(target.node).prepare(target, poolKey, isPaced)
   }
 
   /**

@@ -6,10 +6,13 @@
  */
 import { createHash } from 'node:crypto'
 import type { Socket } from 'node:net'
+import { setTimeout as delay } from 'node:timers/promises'
+import type { Census, ClientCount } from '../../../login/client-counts.ts'
 import { AllwriteError } from '../../../core/errors.ts'
 import { quoteLiteral } from '../../../core/quote.ts'
 import { roleRecordSql, type RoleRecord } from '../../../login/authenticate.ts'
-import type { ClientCounts, LoginNames } from '../siblings.ts'
+import type { LoginNames } from '../siblings.ts'
+import { delaysMs } from './connection-limit.ts'
 import { defaultsSql } from './login-defaults.ts'
 
 /** A database, as it concerns one role. */
@@ -51,11 +54,29 @@ export interface ConnectedClient {
   readonly database: string
 }
 
-export function countClients(clients: Iterable<ConnectedClient>, roleOid: number, database: string): ClientCounts {
+export function countClients(clients: Iterable<ConnectedClient>): ClientCount[] {
   const open = [...clients].filter(({ socket }) => socket.writable)
-  return {
-    ofRole: open.filter((one) => one.roleOid === roleOid).length,
-    ofDatabase: open.filter((one) => one.database === database).length,
+  const groups = Map.groupBy(open, ({ roleOid, database }) => `${roleOid} ${database}`)
+  return Array.from(groups.values(), (group) => [group[0]!.roleOid, group[0]!.database, group.length])
+}
+
+/** Returns the limit that the clients exceed. A client that has just left another proxy may still count, so that case is checked again. */
+async function exceededLimit(
+  role: RoleRecord,
+  database: { readonly name: string; readonly limit: number },
+  count: () => Promise<Census>,
+): Promise<keyof LoginNames | undefined> {
+  const exceededBy = (counts: readonly ClientCount[]): keyof LoginNames | undefined => {
+    const exceeds = (limit: number, isCounted: (one: ClientCount) => boolean): boolean =>
+      limit >= 0 && counts.filter(isCounted).reduce((sum, one) => sum + one[2], 0) > limit
+    if (exceeds(role.connectionLimit, ([oid]) => oid === role.oid)) return 'user'
+    return exceeds(database.limit, ([, name]) => name === database.name) ? 'database' : undefined
+  }
+  for (let attempt = 0; ; attempt++) {
+    const { own, others } = await count()
+    const exceeded = exceededBy([...own, ...others])
+    if (exceeded === undefined || exceededBy(own) !== undefined || attempt === delaysMs.length) return exceeded
+    await delay(delaysMs[attempt])
   }
 }
 
@@ -71,26 +92,25 @@ const rejection = (sqlState: string, message: string, detail?: string): Allwrite
   new AllwriteError('protocol', message, { sqlState, detail })
 
 /**
- * @param count returns the proxy's clients in each thread, including this one
+ * @param count returns the clients of all proxies, including this one
  * @throws AllwriteError 3D000, 42501, 53300, 55000
  */
 export async function checkLogin(
   names: LoginNames,
   role: RoleRecord,
   database: DatabaseRecord | undefined,
-  count: () => Promise<readonly ClientCounts[]>,
+  count: () => Promise<Census>,
 ): Promise<LoginState> {
   const isLimited = !role.superuser && Math.max(role.connectionLimit, database?.connectionLimit ?? -1) >= 0
-  const counts = isLimited ? await count() : []
-  const exceeds = (limit: number, of: keyof ClientCounts): boolean =>
-    limit >= 0 && counts.reduce((sum, one) => sum + one[of], 0) > limit
+  const limit = database?.connectionLimit ?? -1
+  const exceeded = isLimited ? await exceededLimit(role, { name: names.database, limit }, count) : undefined
   const shown = `database "${names.database}"`
-  if (exceeds(role.connectionLimit, 'ofRole')) throw rejection('53300', `too many connections for role "${names.user}"`)
+  if (exceeded === 'user') throw rejection('53300', `too many connections for role "${names.user}"`)
   if (database === undefined) throw rejection('3D000', `${shown} does not exist`)
   if (!database.allowsConnections) throw rejection('55000', `${shown} is not currently accepting connections`)
   if (!database.mayConnect)
     throw rejection('42501', `permission denied for ${shown}`, 'User does not have CONNECT privilege.')
-  if (exceeds(database.connectionLimit, 'ofDatabase')) throw rejection('53300', `too many connections for ${shown}`)
+  if (exceeded === 'database') throw rejection('53300', `too many connections for ${shown}`)
   const { oid, defaults, parameterPrivileges } = database
   const fixed = [role.oid, role.superuser, role.memberOf, oid, defaults, parameterPrivileges, isLimited]
   return { digest: createHash('sha256').update(JSON.stringify(fixed)).digest('base64'), defaults, isLimited }

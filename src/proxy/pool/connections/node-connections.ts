@@ -232,12 +232,15 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   /**
    * Provides a connection for an arriving session, so that it does not compete with existing ones. Returns false if
    * that is not possible now.
+   * @param isPaced false if the caller limits its concurrent attempts itself
    */
-  async prepare(target: Target, poolKey: PoolKey): Promise<boolean> {
+  async prepare(target: Target, poolKey: PoolKey, isPaced = true): Promise<boolean> {
     if ((this.#free.get(poolKey)?.length ?? 0) > 0) return true
     if (this.#isFull) return this.serves(poolKey)
     return (
-      this.#mayOpen && this.#quota.reserve(this.#options.max()) && (await this.#openFor({ target, poolKey })) === true
+      (this.#mayOpen || !isPaced) &&
+      this.#quota.reserve(this.#options.max()) &&
+      (await this.#openFor({ target, poolKey })) === true
     )
   }
 

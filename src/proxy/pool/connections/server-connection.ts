@@ -64,7 +64,8 @@ interface ConnectionOptions {
   readonly onViolation?: (error: Error) => void
 }
 
-const mayRunCode = ({ change }: Report): boolean => change !== undefined && !/^(?:locks|setting |discard )/.test(change)
+const mayRunCode = ({ change }: Report): boolean =>
+  change !== undefined && !/^(?:locks|pid|setting |discard )/.test(change)
 
 export class ServerConnection {
   readonly target: Target
@@ -342,7 +343,7 @@ export class ServerConnection {
     if (event === 'terminated') this.terminated = true
     else if (event) this.#onEvent?.(event)
     // An urgent report can overtake the responses to hidden messages.
-    if (this.exchange.isInternal && (report.effect ?? report.lockChange) === undefined) return
+    if (this.exchange.isInternal && (report.effect ?? report.lockChange ?? report.pid) === undefined) return
     if (report.change ?? report.effect) {
       this.backend.mayBeSeeded = true
       this.backend.statements.settingsMayChange()

@@ -4,10 +4,12 @@
  *
  * Contract
  * 1. If the pool has room, each pool key with clients has at least one backend, which stands in for those clients.
- * 2. If a user terminates the last backend of a pool key, all of its clients end.
+ * 2. A move replaces them at once. A query of this endpoint on `pg_stat_activity` waits for that.
+ * 3. If a user terminates the last backend of a pool key, all of its clients end.
  *
  * @module
  */
+import { setTimeout as delay } from 'node:timers/promises'
 import type { Target } from '../../contract.ts'
 import { terminatedError } from '../errors.ts'
 import { textOfKey } from '../pool-keys.ts'
@@ -21,6 +23,12 @@ const retryMsMax = 10_000
 /** Leaves the pool's other connection attempts to the clients that have a request. */
 const openingMax = 2
 
+/** How long a query waits for stand-ins, in ms. */
+const providedMsMax = 2_000
+
+/** Returns true if the SQL may list the sessions. */
+export const mayListSessions = (text: string): boolean => /stat_activity|allwrite"?\."?activity/i.test(text)
+
 export interface StandInsOptions {
   readonly connections: Pick<Connections, 'poolKeys' | 'opening' | 'prepare'>
   readonly siblings: Pick<Siblings, 'call' | 'notify'>
@@ -32,7 +40,8 @@ export interface StandInsOptions {
 export class StandIns {
   readonly #options: StandInsOptions
   readonly #retries = new WeakMap<PoolKey, { readonly pauseMs: number; readonly atMs: number }>()
-  readonly #opening = new Set<PoolKey>()
+  readonly #opening = new Map<PoolKey, Promise<void>>()
+  #isDue = false
 
   constructor(options: StandInsOptions) {
     this.#options = options
@@ -41,19 +50,37 @@ export class StandIns {
   /** Opens a backend for each pool key whose idle clients have none. */
   provide(): void {
     const { connections, sessions, targetOf } = this.#options
-    const provided = new Set([...connections.poolKeys.values(), ...connections.opening, ...this.#opening])
+    const staying = [...connections.poolKeys].flatMap(([{ isLeaving }, poolKey]) => (isLeaving ? [] : poolKey))
+    const provided = new Set([...staying, ...connections.opening, ...this.#opening.keys()])
     for (const { poolKey, idle, silent } of sessions()) {
       if (this.#opening.size === openingMax) return
       if (!idle || !silent || provided.has(poolKey)) continue
       provided.add(poolKey)
       const target = performance.now() >= (this.#retries.get(poolKey)?.atMs ?? 0) ? targetOf(poolKey) : undefined
-      if (target !== undefined) void this.#open(target, poolKey)
+      if (target !== undefined) this.#opening.set(poolKey, this.#open(target, poolKey))
     }
   }
 
+  /** A move closes many connections together. */
+  provideSoon(): void {
+    if (this.#isDue) return
+    this.#isDue = true
+    setImmediate(() => {
+      this.#isDue = false
+      this.provide()
+    })
+  }
+
+  /** Resolves when the pool has opened the stand-ins that it can open now. */
+  async provided(): Promise<void> {
+    this.provide()
+    const untilMs = performance.now() + providedMsMax
+    while (this.#opening.size > 0 && performance.now() < untilMs)
+      await Promise.race([...this.#opening.values(), delay(untilMs - performance.now(), undefined, { ref: false })])
+  }
+
   async #open(target: Target, poolKey: PoolKey): Promise<void> {
-    this.#opening.add(poolKey)
-    await this.#options.connections.prepare(target, poolKey)
+    await this.#options.connections.prepare(target, poolKey, false)
     this.#opening.delete(poolKey)
     const [last, nowMs] = [this.#retries.get(poolKey), performance.now()]
     const isRepeated = last !== undefined && nowMs < last.atMs + retryMsMax

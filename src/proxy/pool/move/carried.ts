@@ -1,36 +1,39 @@
 /**
- * The pool's copy of the state that pins a session, but that it can take to another connection: advisory locks, LISTEN and PREPARE
- * (ADR 119). The copy is current whenever the client has a response, so the old connection is not needed.
+ * The pool's copy of the state that pins a session, but that it can take to another connection: advisory locks, LISTEN, PREPARE
+ * and the PID (ADR 119). The copy is current whenever the client has a response, so the old connection is not needed.
  *
  * @module
  */
 import { markChannel } from '../../../core/notification-marks.ts'
-import { mayHaveLiteral } from '../../../core/parse-settings.ts'
+import { mayHaveLiteral } from '../../../wire/pgwire/parse-settings.ts'
 import type { Report } from '../../../wire/pgwire/report.ts'
 import { hungMsMax } from '../../../liveness/silence.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
 import type { SessionState } from '../session/state.ts'
 import { listenForMarks, stopMarks, type Listener } from './listens.ts'
 import { HeldLocks } from './locks.ts'
-import { carriedPins, lockPin } from './mobility.ts'
+import { carriedPins, lockPin, pidPin } from './mobility.ts'
 import { NotificationCursor } from './notification-cursor.ts'
 import { readMovableState, type Commands } from './state.ts'
 
 /** Implemented in session/session.ts. */
 interface CarryingSession extends Listener {
   readonly state: SessionState
-  readonly parked: object | undefined
+  readonly setAside: object | undefined
 }
 
 /** Lasts from the loss of a session's connection until another one has its state. */
 export interface Suspension {
-  /** The IDs of the connections under which the cluster may list its locks. */
+  /** The IDs of the connections under which the cluster may list its locks and its PID. */
   readonly connections: readonly string[]
-  /** Resolves with the `performance.now()` time at which its locks were parked, if they were. Never rejects. */
+  readonly hasLocks: boolean
+  /** Resolves with the `performance.now()` time at which those were parked, if they were. Never rejects. */
   readonly parking: Promise<number | undefined>
   /** Resolves to false if one of those connections may still commit. Never rejects. */
   readonly fencing: Promise<boolean>
 }
+
+type Claim = Pick<Suspension, 'connections' | 'hasLocks'>
 
 export interface Prepare {
   readonly command: Buffer
@@ -49,6 +52,8 @@ export class CarriedState {
   readonly cursor = new NotificationCursor()
   listens: Commands = new Map()
   prepares: ReadonlyMap<string, Prepare> = new Map()
+  /** Set once the session has read its PID. Not even DISCARD ALL changes that. */
+  pid: Report['pid']
   /** True while the copy is outdated, because the client's encoding cannot express a command, or if it lacks a PREPARE's settings. */
   isUnreadable = false
   /** False on an agent of release 0.5.0, which does not report this state. */
@@ -62,7 +67,16 @@ export class CarriedState {
   }
 
   get isEmpty(): boolean {
-    return this.locks.isEmpty && this.listens.size === 0 && this.prepares.size === 0
+    return !this.#hasServerState && this.pid === undefined
+  }
+
+  get #hasServerState(): boolean {
+    return !this.locks.isEmpty || this.listens.size > 0 || this.prepares.size > 0
+  }
+
+  /** True if the cluster may list the session under its connection. */
+  get #isListed(): boolean {
+    return this.locks.possible.length > 0 || this.pid === 'movable'
   }
 
   recordPrepare({ name, settings }: NonNullable<Report['prepared']>): void {
@@ -77,19 +91,20 @@ export class CarriedState {
     return { command, settings, isRepeatable: reported !== undefined || !mayHaveLiteral(command.toString('latin1')) }
   }
 
-  /** Makes the session's pins agree with its counted locks. */
-  updateLockPin(): void {
+  /** Makes the session's pins agree with its counted locks and its PID. */
+  updatePins(): void {
     const { state } = this.#session
     const others = [...state.pins].filter((pin) => pin !== lockPin)
-    state.pins = new Set(this.locks.isEmpty ? others : [...others, lockPin])
+    state.pins = new Set([...others, ...(this.locks.isEmpty ? [] : [lockPin]), ...(this.pid ? [pidPin] : [])])
   }
 
   /** Call it after the session's pins have been read. @throws ConnectionLost; AllwriteError if the state cannot be read */
   async refresh(server: ServerConnection): Promise<void> {
     const session = this.#session
-    if (!this.isKnown || session.parked) return
+    if (!this.isKnown || session.setAside) return
+    if (this.pid) session.state.pins = new Set([...session.state.pins, pidPin])
     const isPinned = !carriedPins.isDisjointFrom(session.state.pins)
-    if (!isPinned && this.isEmpty && !this.isUnreadable) return this.#prepared.clear()
+    if (!isPinned && !this.#hasServerState && !this.isUnreadable) return this.#prepared.clear()
     const read = await readMovableState(server)
     this.isUnreadable = read === undefined
     if (read === undefined) return
@@ -115,19 +130,20 @@ export class CarriedState {
    * @param mayCommit true if a request was running on it
    */
   suspend(server: ServerConnection, mayCommit: boolean): void {
-    const { context, parked } = this.#session
+    const { context, setAside } = this.#session
     const locks = this.locks.possible
-    if (parked || (locks.length === 0 && this.isEmpty)) return server.destroy()
-    const added = server.id === undefined || locks.length === 0 ? [] : [server.id]
+    if (setAside || (locks.length === 0 && this.isEmpty)) return server.destroy()
+    const added = server.id === undefined || !this.#isListed ? [] : [server.id]
     const connections = [...(this.suspension?.connections ?? []), ...added]
+    const claim = { connections, hasLocks: locks.length > 0 || this.suspension?.hasLocks === true }
     const parking =
-      this.isKnown && added.length > 0 ? this.#parkUnlessCutOff(server, connections, locks) : Promise.resolve(undefined)
+      this.isKnown && added.length > 0 ? this.#parkUnlessCutOff(server, claim, locks) : Promise.resolve(undefined)
     const isFenced = mayCommit ? context.outcome(server).then((count) => count !== undefined) : true
     const fencing = Promise.all([isFenced, this.suspension?.fencing ?? true]).then(
       (all) => all.every(Boolean),
       () => false,
     )
-    this.suspension = { connections, parking, fencing }
+    this.suspension = { ...claim, parking, fencing }
     void parking.then(() => server.destroy())
   }
 
@@ -137,7 +153,7 @@ export class CarriedState {
    */
   end(server: ServerConnection | undefined, mayCommit: boolean): void {
     void this.release()
-    if (server === undefined || this.locks.possible.length === 0) return
+    if (server === undefined || !this.#isListed) return
     const stopListening = this.#session.context.routes.listen((event) => {
       if ((event.type !== 'down' && event.type !== 'silent') || event.node !== server.target.node) return
       stopListening()
@@ -147,19 +163,19 @@ export class CarriedState {
     setTimeout(stopListening, endedMsMax).unref()
   }
 
-  /** Ends a suspension, and frees the parked locks. Never rejects. */
+  /** Ends a suspension, and frees the parked locks and PID. Never rejects. */
   async release(): Promise<void> {
     const { suspension } = this
     this.suspension = undefined
     if (suspension === undefined || suspension.connections.length === 0) return
     await suspension.parking
-    if (await suspension.fencing) await this.#park(suspension.connections, [])
+    if (await suspension.fencing) await this.#park(suspension, undefined)
   }
 
   /** A proxy that is cut off cannot know whether the other machines have given the locks away, so its client must stop relying on them. */
   #parkUnlessCutOff(
     { lost, target }: ServerConnection,
-    connections: readonly string[],
+    claim: Claim,
     locks: readonly string[],
   ): Promise<number | undefined> {
     const { routes } = this.#session.context
@@ -167,14 +183,18 @@ export class CarriedState {
     if (isCutOff()) return Promise.resolve(undefined)
     const { promise, resolve } = Promise.withResolvers<number | undefined>()
     const stopWatching = routes.onReport(() => isCutOff() && resolve(undefined))
-    void this.#park(connections, locks).then(resolve)
+    void this.#park(claim, locks).then(resolve)
     return promise.finally(stopWatching)
   }
 
-  async #park(connections: readonly string[], locks: readonly string[]): Promise<number | undefined> {
+  /** @param locks undefined to release everything */
+  async #park({ connections, hasLocks }: Claim, locks: readonly string[] | undefined): Promise<number | undefined> {
     const { context, poolKey } = this.#session
-    const claim = `${connections.join()}=${locks.join()}`
-    const [isParked] = await context.siblings.call('first', 'parkLocks', poolKey.database, claim).catch(() => [])
-    return isParked ? performance.now() : undefined
+    const park = async (what: 'locks' | 'pids', kept = ''): Promise<boolean> => {
+      const claim = `${connections.join()}=${kept}`
+      return (await context.siblings.call('first', 'park', poolKey.database, what, claim).catch(() => []))[0] === true
+    }
+    const steps = [hasLocks && park('locks', locks?.join()), this.pid === 'movable' && park('pids', locks && 'pid')]
+    return (await Promise.all(steps.filter((step) => step !== false))).every(Boolean) ? performance.now() : undefined
   }
 }

@@ -27,7 +27,7 @@ export class MoveControl {
   readonly #query: (database: string, sql: string) => Promise<InternalResponse>
   readonly #progress: CommitProgress
   readonly #share = createSharedRuns<Rows>()
-  /** The claims that wait for the next query, by database. */
+  /** The claims that wait for the next query, by its key. */
   readonly #claims = new Map<string, string[]>()
 
   constructor(query: (database: string, sql: string) => Promise<InternalResponse>, progress: CommitProgress) {
@@ -35,13 +35,14 @@ export class MoveControl {
     this.#progress = progress
   }
 
-  /** See node/features/advisory-locks/takeover.ts. Returns false if no node has responded. */
-  async parkLocks(database: string, claim: string): Promise<boolean> {
-    this.#claims.getOrInsert(database, []).push(claim)
-    const rows = await this.#run(database, 'park', () => {
-      const claims = this.#claims.get(database) ?? []
-      this.#claims.delete(database)
-      return `SELECT allwrite.park_locks(${quoteString(claims.join(' '))})`
+  /** See node/features/advisory-locks/takeover.ts and node/features/pid-registry. Returns false if no node has responded. */
+  async park(database: string, what: 'locks' | 'pids', claim: string): Promise<boolean> {
+    const key = `${what} ${database}`
+    this.#claims.getOrInsert(key, []).push(claim)
+    const rows = await this.#run(database, what, () => {
+      const claims = this.#claims.get(key) ?? []
+      this.#claims.delete(key)
+      return `SELECT allwrite.park_${what}(${quoteString(claims.join(' '))})`
     })
     return rows !== undefined
   }

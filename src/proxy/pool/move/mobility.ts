@@ -4,6 +4,7 @@
  * @module
  */
 import { noPins, type Pins } from '../../../wire/pgwire/placement.ts'
+import type { Report } from '../../../wire/pgwire/report.ts'
 import type { SessionContext } from '../session/context.ts'
 import type { PinReason, SessionState } from '../session/state.ts'
 import type { Transaction } from '../session/transaction.ts'
@@ -14,27 +15,34 @@ interface PinnedSession {
   readonly context: SessionContext
   readonly state: SessionState
   readonly transaction: Transaction
-  readonly parked: Pick<SessionState, 'pins'> | undefined
-  readonly carried: { readonly isKnown: boolean; readonly isUnreadable: boolean; readonly locks: HeldLocks }
+  readonly setAside: Pick<SessionState, 'pins'> | undefined
+  readonly carried: {
+    readonly isKnown: boolean
+    readonly isUnreadable: boolean
+    readonly locks: HeldLocks
+    readonly pid: Report['pid']
+  }
 }
 
 export const lockPin: PinReason = 'a session-level advisory lock'
-/** The pins of the state in carried.ts. */
+export const pidPin: PinReason = 'pg_backend_pid()'
+/** The pins of the state that carried.ts reads from the server. */
 export const carriedPins: ReadonlySet<PinReason> = new Set([lockPin, 'LISTEN', 'a statement made by PREPARE'])
 
 /** Returns the state that the session cannot take along. */
 export function immovablePins(session: PinnedSession): PinReason[] {
-  const { state, carried, context, parked, transaction } = session
-  if (parked) return [...parked.pins]
+  const { state, carried, context, setAside, transaction } = session
+  if (setAside) return [...setAside.pins]
   const canMove = (pin: PinReason): boolean =>
     context.routes.kind === 'cluster' &&
     carried.isKnown &&
     !carried.isUnreadable &&
-    carriedPins.has(pin) &&
+    (pin === pidPin ? carried.pid === 'movable' : carriedPins.has(pin)) &&
     (pin !== lockPin || (context.settings.replay && state.settings.get('allwrite.advisory_locks') !== 'node'))
-  // The pins do not yet show the locks of the open transaction.
+  // The pins do not yet show the locks of the open transaction, or that it has read the PID.
   const hasLocks = carried.isKnown ? !carried.locks.isEmpty : transaction.hasChangedLocks && transaction.recording.lost
-  return [...new Set(hasLocks ? [...state.pins, lockPin] : state.pins)].filter((pin) => !canMove(pin))
+  const pins = [...state.pins, ...(hasLocks ? [lockPin] : []), ...(carried.pid ? [pidPin] : [])]
+  return [...new Set(pins)].filter((pin) => !canMove(pin))
 }
 
 export function pinsOf(session: PinnedSession): Pins {

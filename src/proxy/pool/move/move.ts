@@ -7,15 +7,12 @@
  *
  * @module
  */
-import { sessionMoveMsMax } from '../../../core/write-nodes.ts'
 import { noticeResponse } from '../../../wire/pgwire/errors.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
-import { restoreStateError } from '../errors.ts'
 import { claimConnection } from '../routing/claim.ts'
-import { whileWaiting } from '../session/borrow.ts'
 import type { Pending, PooledSession } from '../session/session.ts'
 import { pinsOf } from './mobility.ts'
-import { resumeSession } from './resume.ts'
+import { resumeSession, uninterrupted } from './resume.ts'
 
 /** Call it while a pinned session is outside a transaction. Returns undefined if the session can continue on its connection. */
 export function followWriteNode(session: PooledSession, server: ServerConnection): Pending {
@@ -38,20 +35,6 @@ const destinationOf = (
   { router, context: { routes } }: PooledSession,
   { target }: ServerConnection,
 ): number | undefined => router.node ?? routes.takers().find((node) => node !== target.node)
-
-/** A cancel request must not hit the pool's own statements, and no request of the client is running that it could fail. */
-async function uninterrupted(session: PooledSession, work: (signal: AbortSignal) => Promise<void>): Promise<void> {
-  const limit = new AbortController()
-  const timer = setTimeout(
-    () => limit.abort(restoreStateError('The move to another node timed out.')),
-    sessionMoveMsMax,
-  )
-  try {
-    await whileWaiting(session, () => work(limit.signal))
-  } finally {
-    clearTimeout(timer)
-  }
-}
 
 /** This happens if a session resets `allwrite.routing` after it was pinned. */
 function warnOfSplit(session: PooledSession, reasons: string): void {

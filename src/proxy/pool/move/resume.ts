@@ -2,7 +2,7 @@
  * Continues a pinned session on another connection, after a failure or in a planned move (ADR 119).
  *
  * Contract
- * 1. The session keeps its advisory locks, LISTEN and PREPARE. Its client notices only a delay.
+ * 1. The session keeps its advisory locks, LISTEN, PREPARE and PID. Its client notices only a delay.
  * 2. If any step fails, the session ends (57P01), before the cluster gives its parked locks to another session.
  * 3. It loses only the prepared statements that it could not execute anyway.
  *
@@ -17,16 +17,17 @@ import { claimConnection } from '../routing/claim.ts'
 import { adopt, borrowConnection, requestOf, whileWaiting } from '../session/borrow.ts'
 import { encodingName } from '../session/encoding.ts'
 import { SessionEnd } from '../session/context.ts'
+import type { PinReason } from '../session/state.ts'
 import { NodeLaggingError, restoreSessionState } from '../session/restore-state.ts'
 import type { PooledSession } from '../session/session.ts'
 import { resumeListens } from './listens.ts'
-import { immovablePins, lockPin, pinsOf } from './mobility.ts'
+import { immovablePins, lockPin, pidPin, pinsOf } from './mobility.ts'
 import { readMovableState, run } from './state.ts'
 
 /** The session's timeouts are meant for its own statements. */
 const noTimeouts = ['statement_timeout', 'lock_timeout', 'transaction_timeout'].map((name) => [name, '0'] as const)
 /** Leaves the client time to learn that it has lost its locks. In ms. */
-const lockedMoveMsMax = lockLeaseMs - 2_000
+const parkedMoveMsMax = lockLeaseMs - 2_000
 
 /** @throws SessionEnd if the session has state that cannot leave its connection */
 export function requireMovable(session: PooledSession): void {
@@ -48,25 +49,40 @@ export async function resumeSession(session: PooledSession): Promise<void> {
   const { carried } = session
   carried.locks.rewind()
   if (carried.suspension === undefined) return
-  carried.updateLockPin()
+  carried.updatePins()
   if (carried.isEmpty) return carried.release()
   requireMovable(session)
-  const limit = new AbortController()
-  let timer: NodeJS.Timeout | undefined
   try {
-    // A cancel request must not hit the pool's own statements.
-    await whileWaiting(session, async (signal) => {
-      signal.addEventListener('abort', () => session.killed && limit.abort(session.killed))
+    await uninterrupted(session, async (signal, limitTo) => {
       const sinceMs = performance.now() - (await requireParked(session))
-      const msMax = carried.locks.isEmpty ? sessionMoveMsMax : lockedMoveMsMax - sinceMs
-      timer = setTimeout(
-        () => limit.abort(restoreStateError('The move to another node timed out.')),
-        Math.max(msMax, 0),
-      )
-      while (!(await tryToResume(session, limit.signal))) await requireParked(session)
+      if (parkedPinsOf(session).length > 0) limitTo(parkedMoveMsMax - sinceMs)
+      while (!(await tryToResume(session, signal))) await requireParked(session)
     })
   } catch (thrown) {
     throw thrown instanceof AllwriteError ? new SessionEnd(errorFrame(asFatal(thrown), 'FATAL')) : thrown
+  }
+}
+
+/**
+ * Runs a step of a move within a time limit, which `limitTo` replaces. A cancel request must not hit the pool's own statements, so only that
+ * limit and the end of the session abort the signal.
+ */
+export async function uninterrupted(
+  session: PooledSession,
+  work: (signal: AbortSignal, limitTo: (ms: number) => void) => Promise<void>,
+): Promise<void> {
+  const limit = new AbortController()
+  let timer: NodeJS.Timeout | undefined
+  const limitTo = (ms: number): void => {
+    clearTimeout(timer)
+    timer = setTimeout(() => limit.abort(restoreStateError('The move to another node timed out.')), Math.max(ms, 0))
+  }
+  limitTo(sessionMoveMsMax)
+  try {
+    await whileWaiting(session, (signal) => {
+      signal.addEventListener('abort', () => session.killed && limit.abort(session.killed))
+      return work(limit.signal, limitTo)
+    })
   } finally {
     clearTimeout(timer)
   }
@@ -76,10 +92,14 @@ export async function resumeSession(session: PooledSession): Promise<void> {
 const asFatal = (error: AllwriteError): AllwriteError =>
   error.sqlState === '57P01' ? error : restoreStateError(error.message)
 
-/** Returns the time at which the locks were parked. */
-async function requireParked({ carried }: PooledSession): Promise<number> {
-  const atMs = await carried.suspension?.parking
-  if (atMs === undefined && !carried.locks.isEmpty) throw pinnedLostError([lockPin])
+/** Returns the state that the cluster keeps for the session only while it is parked. */
+const parkedPinsOf = ({ state }: PooledSession): PinReason[] => [lockPin, pidPin].filter((pin) => state.pins.has(pin))
+
+/** Returns the time at which that state was parked. */
+async function requireParked(session: PooledSession): Promise<number> {
+  const atMs = await session.carried.suspension?.parking
+  const pins = parkedPinsOf(session)
+  if (atMs === undefined && pins.length > 0) throw pinnedLostError(pins)
   return atMs ?? performance.now()
 }
 
@@ -96,6 +116,7 @@ async function tryToResume(session: PooledSession, signal: AbortSignal): Promise
   } catch (thrown) {
     server.borrower = undefined
     carried.suspend(server, false)
+    if (server.terminated) throw new SessionEnd(server.fatal)
     if (thrown instanceof NodeLaggingError) context.routes.failed(server.target)
     else if (!(thrown instanceof ConnectionLost)) throw thrown
     return false
@@ -114,8 +135,9 @@ async function restore(session: PooledSession, server: ServerConnection): Promis
   const { carried, state } = session
   server.reportPins({ mobility: 'moving', reasons: '' })
   await useSettings(session, server, state.settings, true)
-  const connections = carried.suspension?.connections ?? []
-  if (connections.length > 0) await run(server, carried.locks.resumeSql(connections))
+  const { connections = [], hasLocks = false } = carried.suspension ?? {}
+  if (carried.pid) await run(server, `SELECT allwrite.resume_pid('${connections.join()}')`)
+  if (hasLocks && connections.length > 0) await run(server, carried.locks.resumeSql(connections))
   await prepareAgain(session, server)
   await resumeListens(session, server)
   await restoreSessionState(server, session, false)

@@ -27,7 +27,7 @@ import { showOnWriteNode } from './show-commit.ts'
 import { Restorer } from './restorer.ts'
 import { restoreSequenceValues } from '../session/restore-state.ts'
 import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
-import { isLockChange } from '../session/transaction.ts'
+import { isReportedChange } from '../session/transaction.ts'
 import { SessionEnd } from '../session/context.ts'
 import type { PooledSession } from '../session/session.ts'
 import {
@@ -139,7 +139,7 @@ function isAnsweredLockCall(
   request: RecordedRequest,
 ): boolean {
   const { completed, hasError, outstanding } = request.view
-  if (status !== Status.idle || !carried.isKnown || !changes.has('locks') || !changes.values().every(isLockChange))
+  if (status !== Status.idle || !carried.isKnown || !changes.has('locks') || !changes.values().every(isReportedChange))
     return false
   return (
     completed === 1 &&
@@ -347,9 +347,15 @@ async function moveTransaction(session: PooledSession, server: ServerConnection)
   if (isInBlock) await server.runInternal('ROLLBACK')
   // The rollback has undone settings, but not PREPARE, for example. No other client may find such state.
   const mayHaveLeftState = isInBlock && [...session.transaction.changes].some((what) => !what.startsWith('setting '))
+  // The transaction has read the session's PID, and takes it along.
+  if (session.carried.pid && !session.pinned) {
+    session.carried.suspend(server, false)
+    server.borrower = session.server = undefined
+    return replayOnNextConnection(session)
+  }
   session.server = undefined
-  if (session.pinned && session.parked === undefined) {
-    session.parked = { server, pins: session.state.pins }
+  if (session.pinned && session.setAside === undefined) {
+    session.setAside = { server, pins: session.state.pins }
     session.state.pins = new Set()
   } else if (mayHaveLeftState) {
     server.borrower = undefined

@@ -56,7 +56,7 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
   const keepsServer = isReady && !rollbackResponse && !session.partOpen && session.hasStateOnServer
   if (!keepsServer) {
     session.dropServer()
-    if (session.parked === undefined) requireMovable(session)
+    if (session.setAside === undefined) requireMovable(session)
   }
   state.statements.endTransaction()
   for (const [name, value] of session.transaction.parametersBefore ?? [])

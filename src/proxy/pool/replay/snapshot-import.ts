@@ -2,7 +2,7 @@
  * Decides whether a transaction that imports another node's snapshot moves to that node. The agent rejects such an
  * import. The pool hides the error and replays the transaction, which has not read anything yet, on the exporter's node.
  *
- * A pinned session keeps its own connection *parked* meanwhile, and runs that one transaction on a second connection.
+ * A pinned session *sets* its own connection *aside* meanwhile, and runs that one transaction on a second connection.
  *
  * @module
  */

@@ -11,7 +11,7 @@ import { ConnectionLost, type ServerConnection } from '../connections/server-con
 import { claimConnection } from '../routing/claim.ts'
 import { checkCompiledFunctions } from './compiled-functions.ts'
 import { SessionEnd } from './context.ts'
-import type { ParkedConnection, PooledSession } from './session.ts'
+import type { SetAsideConnection, PooledSession } from './session.ts'
 import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
 import { isAscii } from './encoding.ts'
 import { nodeLagTimeoutError } from '../errors.ts'
@@ -38,11 +38,8 @@ export function borrowConnection(session: PooledSession, first?: ClientFrame): P
  * Returns a pinned session to its own connection, after a transaction on another one (replay/snapshot-import.ts).
  * @throws ConnectionLost; AllwriteError if the session's state cannot be restored
  */
-export async function resumeParkedConnection(
-  session: PooledSession,
-  { server, pins }: ParkedConnection,
-): Promise<void> {
-  session.parked = undefined
+export async function returnToSetAside(session: PooledSession, { server, pins }: SetAsideConnection): Promise<void> {
+  session.setAside = undefined
   session.state.pins = pins
   session.server = session.last = server
   server.backend.sequenceValues = undefined

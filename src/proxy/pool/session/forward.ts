@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { mayHaveLiteral, type ParseSettings } from '../../../core/parse-settings.ts'
+import { mayHaveLiteral, type ParseSettings } from '../../../wire/pgwire/parse-settings.ts'
 import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
 import { describe, readParse, readTarget, Status, sync } from '../../../wire/pgwire/messages.ts'
 import type { MessageKind } from '../../../wire/pgwire/protocol-state.ts'

@@ -19,7 +19,7 @@ import { AllwriteError, InvariantError } from '../../../core/errors.ts'
 import { waitForClientClose, type ClientFrame } from '../../../login/client-input.ts'
 import { Status, sync } from '../../../wire/pgwire/messages.ts'
 import { importBytesMax, recordedBytesMax } from '../replay/recording.ts'
-import { borrowConnection, resumeParkedConnection } from './borrow.ts'
+import { borrowConnection, returnToSetAside } from './borrow.ts'
 import { failMismatchedReplay, replayAfterConflict, moveTransactionStart, recoverSession } from '../replay/failover.ts'
 import { followWriteNode } from '../move/move.ts'
 import { resumeSession } from '../move/resume.ts'
@@ -29,6 +29,7 @@ import { ClientView } from './client-view.ts'
 import { startIdleTimeout } from './idle-timeout.ts'
 import { maySetCustom } from './state.ts'
 import { isDatabaseDdl } from '../connections/database-presence.ts'
+import { mayListSessions } from '../connections/stand-ins.ts'
 import { ConnectionLost } from '../connections/server-connection.ts'
 import { finalMessageFor, logSessionEnd } from './context.ts'
 import type { Pending, PooledSession } from './session.ts'
@@ -93,7 +94,7 @@ function step(session: PooledSession): Pending | 'idle' | 'end' {
   if (session.transaction.comparison?.failed) return failMismatchedReplay(session)
   if (session.transaction.ended) return session.endTransaction()
   if (server?.lost) return recoverSession(session)
-  if (server === undefined && session.parked) return resumeParkedConnection(session, session.parked)
+  if (server === undefined && session.setAside) return returnToSetAside(session, session.setAside)
   if (session.carried.suspension) return resumeBetweenRequests(session)
   if (server && (server.blocked || server.exchange.awaitsReady)) return 'idle'
   if (server && session.transaction.conflicts.isHiding) {
@@ -183,12 +184,14 @@ function pass(session: PooledSession, frame: ClientFrame): Pending {
   return before ? before.then(() => session.send(frame)) : session.send(frame)
 }
 
-/** Looks for the names of custom settings and databases in SQL. Returns a promise if the message must wait. */
+/** Looks for the names of custom settings, databases and monitoring views in SQL. Returns a promise if the message must wait. */
 function takeHints({ transaction, server, context, poolKey }: PooledSession, { type, bytes }: ClientFrame): Pending {
   if (type !== frontend.query && type !== frontend.parse) return undefined
   const text = bytes.toString('latin1', type === frontend.parse ? bytes.indexOf(0, 5) + 1 : 5)
   if (maySetCustom(text)) transaction.texts.add(text)
-  if (server === undefined || !isDatabaseDdl(text)) return undefined
+  if (server === undefined) return undefined
+  if (!isDatabaseDdl(text))
+    return mayListSessions(text) ? context.siblings.call('all', 'awaitStandIns').then(() => undefined) : undefined
   return context.siblings.call('all', 'connectToNamed', text, server.target, poolKey.database).then(() => undefined)
 }
 

@@ -25,7 +25,7 @@ import { errorFrame, readyFrame, restoreStateError, stateLostError, terminatedEr
 import { RequestForwarder } from './forward.ts'
 import { mayReadData } from './frames.ts'
 import type { ClientView } from './client-view.ts'
-import { isLockChange, Transaction, type Change } from './transaction.ts'
+import { isReportedChange, Transaction, type Change } from './transaction.ts'
 import { summaryOf, TrailingNotices } from '../replay/recording.ts'
 import { prepareBackend } from '../statements/restore.ts'
 import { keyOf } from '../statements/statements.ts'
@@ -42,7 +42,7 @@ import type { Refusal } from './refusal.ts'
 export type Pending = Promise<void> | undefined
 
 /** A pinned session's connection while the session uses another one, and the reasons for the pin. */
-export interface ParkedConnection {
+export interface SetAsideConnection {
   readonly server: ServerConnection
   readonly pins: SessionState['pins']
 }
@@ -76,7 +76,7 @@ export class PooledSession implements Borrower {
   /** Resolves when the client's connection is closed. Never rejects. */
   readonly closed: Promise<void>
   server: ServerConnection | undefined
-  parked: ParkedConnection | undefined
+  setAside: SetAsideConnection | undefined
   /** The session's own node, on which it reads unless the router chooses another, and the node that it used last. */
   currentNode: CurrentNode | undefined
   node: number | undefined
@@ -147,7 +147,7 @@ export class PooledSession implements Borrower {
   }
 
   get pinned(): boolean {
-    return this.state.pins.size > 0 || this.parked !== undefined
+    return this.state.pins.size > 0 || this.setAside !== undefined
   }
 
   /** True if the session can do without its connection. */
@@ -196,7 +196,7 @@ export class PooledSession implements Borrower {
   /** True if the transaction may have changed the session's state. */
   get mayHaveChangedState(): boolean {
     const isUnknown = (what: Change): boolean =>
-      what === 'incidental' ? this.poolKey.codeChangesSessions : !(isLockChange(what) && this.carried.isKnown)
+      what === 'incidental' ? this.poolKey.codeChangesSessions : !(isReportedChange(what) && this.carried.isKnown)
     return this.transaction.changes.values().some(isUnknown)
   }
 
@@ -304,6 +304,7 @@ export class PooledSession implements Borrower {
     this.transaction.recordReport(report)
     if (report.prepared) this.carried.recordPrepare(report.prepared)
     if (report.lockChange !== undefined) this.carried.locks.record(report.lockChange)
+    if (report.pid && !this.setAside && this.carried.pid !== 'immovable') this.carried.pid = report.pid
     if (report.cpuMs !== undefined) this.admission.measured(report.cpuMs)
     if (report.change === 'discard sequences') this.state.sequences.forget()
     if (report.sequenceValues !== undefined) this.state.sequences.record(report.sequenceValues)
@@ -353,7 +354,7 @@ export class PooledSession implements Borrower {
   }
 
   terminated(server: ServerConnection): void {
-    if (server === this.last && this.server === undefined) this.kill(terminatedError())
+    if ((server === this.last || this.carried.suspension) && this.server === undefined) this.kill(terminatedError())
   }
 
   wake(): void {
@@ -509,8 +510,8 @@ export class PooledSession implements Borrower {
     const { changes, hasFailedRequest } = this.transaction
     carried.locks.settle()
     // The agent has reported each lock function that has returned.
-    if (carried.isKnown && !hasFailedRequest && !this.parked && changes.values().every(isLockChange))
-      return carried.updateLockPin()
+    if (carried.isKnown && !hasFailedRequest && !this.setAside && changes.values().every(isReportedChange))
+      return carried.updatePins()
     await refreshSessionState(server, {
       state,
       changes,
@@ -518,7 +519,7 @@ export class PooledSession implements Borrower {
       poolKey,
       settings: this.context.settings,
     })
-    if (this.parked && state.pins.size > 0) {
+    if (this.setAside && state.pins.size > 0) {
       const error = restoreStateError('A transaction that imported a snapshot left state on a second connection.')
       throw new SessionEnd(errorFrame(error, 'FATAL'))
     }
@@ -601,7 +602,7 @@ export class PooledSession implements Borrower {
     const { server, transaction } = this
     this.dropServer(false)
     this.carried.end(server, transaction.request !== undefined)
-    this.parked?.server.destroy()
+    this.setAside?.server.destroy()
     this.admission.end()
     this.transaction.endLockRecovery?.()
     this.context.connections.disown(this)

@@ -4,7 +4,7 @@
  * @module
  */
 import type { AllwriteError } from '../../../core/errors.ts'
-import { isParseSetting } from '../../../core/parse-settings.ts'
+import { isParseSetting } from '../../../wire/pgwire/parse-settings.ts'
 import type { LockKind, Report, SessionChange } from '../../../wire/pgwire/report.ts'
 import type { Traces } from '../../../wire/pgwire/traces.ts'
 import { ConflictMasker } from '../replay/conflict.ts'
@@ -12,7 +12,9 @@ import { Recording, type RecordedRequest, type ReplayComparison } from '../repla
 
 export type Change = SessionChange | 'procedure' | 'locksChanged'
 
-export const isLockChange = (change: Change): boolean => change === 'locks' || change === 'locksChanged'
+/** Returns true if the agent's reports describe the change completely, so that the pool need not read the session's state. */
+export const isReportedChange = (change: Change): boolean =>
+  change === 'locks' || change === 'locksChanged' || change === 'pid'
 
 export class Transaction {
   /** The `performance.now()` time of its first request. */
@@ -70,10 +72,12 @@ export class Transaction {
     return this.changes.has('locksChanged')
   }
 
-  /** True if a Parse may have other settings now than at its start (core/parse-settings.ts). */
+  /** True if a Parse may have other settings now than at its start (wire/pgwire/parse-settings.ts). */
   get mayHaveChangedParseSettings(): boolean {
     const mayChange = (what: Change): boolean =>
-      what.includes(' ') ? isParseSetting(what.slice(what.indexOf(' ') + 1)) : !isLockChange(what) && what !== 'prepare'
+      what.includes(' ')
+        ? isParseSetting(what.slice(what.indexOf(' ') + 1))
+        : !isReportedChange(what) && what !== 'prepare'
     return this.#hasLocalParseSetting || this.changes.values().some(mayChange)
   }
 
@@ -84,13 +88,14 @@ export class Transaction {
     this.unreportedLock = undefined
   }
 
-  recordReport({ change, revokes, effect, lock, isExternalCode, setsParseSetting }: Report & Traces): void {
+  recordReport({ change, revokes, effect, lock, isExternalCode, setsParseSetting, pid }: Report & Traces): void {
     this.#hasLocalParseSetting ||= setsParseSetting === true
     // The replay of a completed request shows the client nothing.
     if (lock && this.unreportedLock !== 'advisory' && this.comparison?.open !== false) this.unreportedLock = lock
     this.hasExternalCode ||= isExternalCode === true
     if (change === 'incidental') this.#incidentals = this.changes.has(change) ? this.#incidentals + 1 : 1
     if (change) this.changes.add(change)
+    if (pid) this.changes.add('pid')
     // Code that an earlier attempt or transaction has run may have left state.
     if (revokes === this.#incidentals) this.changes.delete('incidental')
     if (effect === undefined) return

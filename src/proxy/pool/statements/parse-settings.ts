@@ -1,10 +1,10 @@
 /**
- * Keeps the meaning of a prepared statement's literals on another backend (core/parse-settings.ts). The pool records the settings at the
+ * Keeps the meaning of a prepared statement's literals on another backend (wire/pgwire/parse-settings.ts). The pool records the settings at the
  * client's Parse, and applies them around its own. It adds only SHOW and SET LOCAL to the client's batch, which take no snapshot.
  *
  * @module
  */
-import { mayHaveLiteral, parseSettingNames, type ParseSettings } from '../../../core/parse-settings.ts'
+import { mayHaveLiteral, parseSettingNames, type ParseSettings } from '../../../wire/pgwire/parse-settings.ts'
 import { quoteString } from '../../../core/quote.ts'
 import { bindPlain, close, execute, flush, parse } from '../../../wire/pgwire/messages.ts'
 import { emptyResponse, type InternalResponse } from '../connections/responses.ts'

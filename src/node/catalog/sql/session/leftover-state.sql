@@ -82,7 +82,7 @@ BEGIN
   IF allwrite.has_other_settings(known) THEN
     RETURN QUERY SELECT 'hidden', 'a setting', NULL;
   END IF;
-  IF pg_catalog.current_setting('allwrite.announced', true) OPERATOR(pg_catalog.=) allwrite.raw_pg_backend_pid()::pg_catalog.text THEN
+  IF pg_catalog.current_setting('allwrite.announced', true) OPERATOR(pg_catalog.<>) '' THEN
     RETURN QUERY SELECT 'p', 'pg_backend_pid()', NULL;
   END IF;
   IF temporary OPERATOR(pg_catalog.<>) 0 THEN

@@ -24,8 +24,8 @@ BEGIN
     FROM pg_lock_status() l WHERE l.locktype = 'advisory' AND l.pid = allwrite.raw_pg_backend_pid();
 END $$;
 
--- Returns the settings of core/parse-settings.ts as hexadecimal JSON. It has no SET clause, because search_path is one
--- of them.
+-- Returns the settings of wire/pgwire/parse-settings.ts as hexadecimal JSON. It has no SET clause, because
+-- search_path is one of them.
 CREATE OR REPLACE FUNCTION allwrite.parse_settings() RETURNS text LANGUAGE sql STABLE
 RETURN (SELECT encode(convert_to(json_object_agg(name, current_setting(name))::text, 'UTF8'), 'hex')
           FROM unnest('{@parseSettingNames@}'::text[]) name);
