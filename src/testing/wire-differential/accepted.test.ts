@@ -35,6 +35,7 @@ test('a session must survive a kill with its locks, LISTEN, PREPARE and PID', ()
   const history =
     'begin\ndelete from @.t\nlisten a\nprepare p as select\nselect pg_advisory_lock(1), pg_backend_pid()\n'
   assert(!isAccepted('E 57P01 FATAL # pinned', { fault: 'kill', history }))
+  assert(!isAccepted('E 57P01 FATAL # It was pinned by: pg_backend_pid().', { fault: 'kill', history: 'do $$' }))
 })
 
 test('with spread reads, only a READ ONLY transaction that cannot move may fail', () => {

@@ -150,7 +150,7 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
       'Locks, listeners and PREPARE',
       'A session with other pinned state ends with `admin_shutdown`',
     ],
-    error: /^E 57P01 FATAL/,
+    error: /^E 57P01 FATAL(?!.*(?:pinned by: pg_backend_pid\(\)\.|its process ID))/,
     applies: (now, event) =>
       (failsOver(now) && event.endsWith('has committed.') && mayCommitState.test(now.history)) ||
       (now.fault !== undefined && immovableState.test(now.history)) ||

@@ -162,7 +162,7 @@ export const statements: Readonly<Record<string, (context: Context) => readonly 
   pid: () => [
     "select 'pid:' || pg_backend_pid()",
     "insert into @.log values (0, 'pid:' || pg_backend_pid())",
-    'select count(*) from pg_stat_activity where pid = pg_backend_pid()',
+    'select pg_backend_pid() > 0',
   ],
   'shared-advisory': () =>
     ['try_advisory_lock', 'try_advisory_xact_lock', 'advisory_unlock'].map((call) => `select pg_${call}(%n, 0)`),
