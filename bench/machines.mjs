@@ -41,7 +41,10 @@ const { values: options } = parseArgs({
   options: {
     trials: { type: 'string', default: '30' },
     strikes: { type: 'string', default: 'none,machine,leader,follower,write-node,write-node-leader' },
-    /** The time to observe a trial after its fault, in seconds. Longer gaps cannot be measured. */
+    /**
+     * The time to observe a trial after its fault, in seconds. Longer gaps cannot be measured. Below 6, the machine's kernel delivers
+     * old heartbeats when it is plugged in again. That counts as a second failure, and delays a later failover.
+     */
     watch: { type: 'string', default: '6' },
     /** The number of throughput rounds, or 0 for none. */
     rounds: { type: 'string', default: '5' },
