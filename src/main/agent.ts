@@ -47,6 +47,8 @@ const stopMsMax = 20_000
 
 /** The supervisor repeats `cut_off` every 250 ms. The machine counts as cut off for this many ms after each. */
 const cutOffMs = 600
+/** It repeats `failed_nodes` as often, and withdraws it. The list expires after this many ms, in case the supervisor has died. */
+const failedMs = 5_000
 
 const [, , path = '', socketPath] = process.argv
 let onMessage: (message: ParentMessage) => void = () => undefined
@@ -82,6 +84,7 @@ const run = async (): Promise<void> => {
   let sessions: Sessions | undefined
   let ending = false
   let cutOffAtMs = -Infinity
+  let failed: { readonly nodes: readonly number[]; readonly atMs: number } = { nodes: [], atMs: -Infinity }
   let { clusterVersion } = config
   const awsConfig = createAwsConfigSource(join(clusterDir, 'aws.json'))
 
@@ -134,6 +137,7 @@ const run = async (): Promise<void> => {
   for (const name of ['SIGTERM', 'SIGINT'] as const) process.on(name, () => onStop(0))
   onMessage = (message) => {
     if (message.type === 'stop') onStop(message.drainMs)
+    if (message.type === 'failed_nodes') failed = { nodes: message.nodes, atMs: performance.now() }
     if (message.type === 'cut_off') {
       cutOffAtMs = performance.now()
       sessions?.abandonWaiting()
@@ -236,6 +240,7 @@ const run = async (): Promise<void> => {
     },
     history: () => readAgentConfig(path).history,
     isCutOff: () => performance.now() - cutOffAtMs < cutOffMs,
+    hasFailed: (node) => failed.nodes.includes(node) && performance.now() - failed.atMs < failedMs,
     addresses: () =>
       readAgentConfig(path).peers.map(({ node, listenPort }) => ({
         node,

@@ -124,6 +124,8 @@ export interface NodeServices {
   readonly history: () => number
   /** The maximum WAL that a user's replication slot may retain, in bytes. */
   readonly slotWalBytesMax: number
+  /** Returns true if the supervisor reports another node as down or unresponsive. It may still run, so skip only optional waits. */
+  readonly hasFailed: (node: NodeId) => boolean
   /** Returns the rows of the global database functions (features/activity/global-database.sql). */
   readonly readGlobalDatabase: () => Promise<object>
   /** Returns the current contents of aws.json, or undefined if the cluster has none. */

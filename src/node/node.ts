@@ -117,6 +117,7 @@ export interface NodeOptions {
   readonly placement: () => Placement<NodeId>
   /** Returns true if this machine has been unable to reach the journal for several seconds. */
   readonly isCutOff: () => boolean
+  readonly hasFailed: NodeServices['hasFailed']
   readonly clusterVersion: NodeServices['clusterVersion']
   readonly history: NodeServices['history']
   readonly readGlobalDatabase: NodeServices['readGlobalDatabase']
@@ -463,6 +464,7 @@ function createServices(base: BaseParts, clients: NodeServices['clients']): Node
     topology,
     remoteWritesSettled: watchRemoteWrites({ order, peers, topology, now: options.now, after: callLater }),
     clusterVersion: options.clusterVersion,
+    hasFailed: options.hasFailed,
     readGlobalDatabase: options.readGlobalDatabase,
     awsConfig: options.awsConfig,
     peers,

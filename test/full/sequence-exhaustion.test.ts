@@ -142,3 +142,23 @@ test('a node that has crashed loses its values and repeats none', { skip }, asyn
   assert.equal(new Set(values).size, values.length)
   assert.ok(values.length >= 300 - 32, `${values.length} values`)
 })
+
+test(
+  'after a node has failed, no statement waits for its active range, and the other nodes still hand over theirs',
+  { skip },
+  async () => {
+    await bench.setUp('create sequence orphaned; create sequence owned')
+    const lost = await bench.withClient(3, (client) => valueOf(client, `select nextval('orphaned')`))
+    const owned = await bench.withClient(2, (client) => valueOf(client, `select nextval('owned')`))
+    await bench.cluster().command(['kill', 'n3'])
+    const client = await bench.on(1)
+    const requests = () =>
+      valueOf(client, `select count(*) from allwrite.numbering where node = 1 and question::text ~ 'orphaned|owned'`)
+    assert.ok((await valueOf(client, `select nextval('orphaned')`)) > lost)
+    assert.equal(await requests(), 0)
+    assert.ok((await valueOf(client, `select nextval('owned')`)) > owned)
+    assert.equal(await requests(), 1)
+    await bench.cluster().command(['start', 'n3'])
+    await bench.serving()
+  },
+)

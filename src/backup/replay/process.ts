@@ -135,6 +135,7 @@ function nodeOptionsOf(
     placement: () => ({ region: '', primaryRegion: '', peers: [] }),
     clusterVersion: () => newestClusterVersion,
     isCutOff: () => false,
+    hasFailed: () => false,
     readGlobalDatabase: () => Promise.resolve({ regions: [], nodes: [] }),
     addresses: () => [],
     copyRate: 0,

@@ -27,7 +27,7 @@ import { writeOperatorState, type OperatorState } from '../data-dir/operator-sta
 import { createRdsApi } from '../rds/index.ts'
 import { RemoteProxies } from '../remote-proxy/machine/service.ts'
 import { createClusterSettings } from '../settings/index.ts'
-import { consoleUrl, type ClusterStatus } from '../status.ts'
+import { consoleUrl, type ClusterStatus, type NodeState } from '../status.ts'
 import type { Successor } from '../upgrade/successor.ts'
 import { allNodes, ownNodes, type LiveClusterParts } from './cluster-parts.ts'
 import { ClusterReports } from './cluster-reports.ts'
@@ -36,6 +36,9 @@ import { StopCoordinator } from './stop-coordinator.ts'
 
 /** The polling interval for detecting unresponsive nodes, in ms. */
 const pollEveryMs = 250
+
+/** The states in which a node answers no request of another node. */
+const failedStates: ReadonlySet<NodeState> = new Set(['silent', 'hung', 'down', 'starting'])
 
 export interface Supervisor extends ControlTarget {
   /** Sends SIGKILL to the proxy, the agents, the servers and the journal, for an immediate shutdown. */
@@ -80,6 +83,7 @@ class ClusterServices {
   #webConsole: ConsoleServer | undefined
   #hba: HbaSource | undefined
   #pausedHere: boolean
+  #hasFailedNodes = false
   /** The operator state as it was last written. */
   #written: string
 
@@ -226,6 +230,14 @@ class ClusterServices {
       slot.checkState()
       if (isGivenUp) slot.child.send({ type: 'cut_off' })
     }
+    this.#reportFailedNodes()
+  }
+
+  #reportFailedNodes(): void {
+    const nodes = allNodes(this.#parts).flatMap(({ id, state }) => (failedStates.has(state) ? id : []))
+    if (nodes.length === 0 && !this.#hasFailedNodes) return
+    this.#hasFailedNodes = nodes.length > 0
+    for (const { child } of ownNodes(this.#parts)) child.send({ type: 'failed_nodes', nodes })
   }
 
   async #setPaused(wanted: boolean): Promise<void> {
@@ -293,6 +305,7 @@ class ClusterServices {
 
   #changed(): void {
     this.#saveOperatorState()
+    this.#reportFailedNodes()
     this.#api?.changed()
     this.#proxies.changed()
     this.#rds.changed()

@@ -13,7 +13,7 @@
  * 4. If sessions on two nodes allocate concurrently, or the range moves too often, each node uses its own ranges from
  *    then on and stops requesting. So does a node that could not take a range that it was given. Otherwise, slow nodes
  *    would abandon one range after another. That lasts until one node claims the sequence (claims.ts).
- * 5. A request waits at most {@link answerMsMax} for an unresponsive node.
+ * 5. A request waits at most {@link answerMsMax} for an unresponsive node. None is sent if only a failed node could respond.
  * 6. A node in a secondary region allocates from its own share without a request, so that the range stays in the primary region.
  *
  * @module
@@ -87,6 +87,7 @@ export interface ActiveRangesOptions extends MailboxOptions {
   readonly kept: Pick<KeptPositions, 'has' | 'settle'>
   /** Starts the services of a node that has one of these active ranges, but has had no client. Resolves to false if there is none. */
   readonly wakeOwner: (names: readonly string[]) => Promise<boolean>
+  readonly isOwnerLost: (names: readonly string[]) => Promise<boolean>
 }
 
 /** A range as returned by allwrite.give_range(). */
@@ -199,6 +200,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     })
     try {
       await query(followClaims, [names])
+      if (await options.isOwnerLost(names)) return given
       const start = options.now()
       await mailbox.send(question)
       const timeoutMs = Math.min(answerMsMax, Math.max(answerMsMin, answerTimeoutFactor * (options.now() - start)))

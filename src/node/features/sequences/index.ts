@@ -13,7 +13,7 @@ import { createSequenceLeaser, exhaustedSequence, pollIntervalMs } from './lease
 import { createActiveRanges, sequenceTable } from './active-range.ts'
 import { createClaims, type Claims } from './claims.ts'
 import { mailboxTable, waitsForValuesSql } from './mailbox.ts'
-import { answerPeers, isUsedElsewhere, wakeOwner, type Answers } from './peer-requests.ts'
+import { answerPeers, isOwnerLost, isUsedElsewhere, wakeOwner, type Answers } from './peer-requests.ts'
 import { createUnusedValues, type UnusedValues } from './unused-values.ts'
 import { headroomUpcall, createHeadroomHandler } from './headroom.ts'
 import { positionsUpcall, servePositions, type Positions } from './reading/positions.ts'
@@ -89,6 +89,7 @@ const serve = async (
     claims,
     kept,
     wakeOwner: (names) => wakeOwner(options, names),
+    isOwnerLost: (names) => isOwnerLost(options, names),
     sequences: sequenceChanges,
     onRangeLost: invalidate,
     applied: () => nodeApi.applied(),
@@ -147,6 +148,8 @@ const serve = async (
 }
 
 const ownsSql = `SELECT FROM allwrite.range WHERE name = ANY ($1) AND runs = 'here' LIMIT 1`
+const answersSql = `SELECT FROM allwrite.range g JOIN ${sequenceTable} q USING (name)
+  WHERE name = ANY ($1) AND g.runs <> 'elsewhere' AND NOT allwrite.is_claimed(q.home, g.claim) LIMIT 1`
 
 /** A node that has had no client still holds shares. It starts its services when another node needs those values. */
 const openDatabase = (host: DatabaseHost, answers: Map<DatabaseId, Answers>, positions: Positions): DatabaseHooks => {
@@ -167,6 +170,7 @@ const openDatabase = (host: DatabaseHost, answers: Map<DatabaseId, Answers>, pos
   answers.set(host.database, {
     isInUse: (names) => names.some((name) => claims?.isInUse(name) === true),
     isDormantOwner: async (names) => !started && host.serving() && (await host.query(ownsSql, [names])).length > 0,
+    lacksRanges: async (names) => (await host.query(answersSql, [names])).length === 0,
     wake: () => host.openNodeApi().then(() => true),
   })
   host.onClose(() => {

@@ -5,6 +5,7 @@
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
+import { clusterVersions } from '../../../core/cluster-version.ts'
 import type { DatabaseId, NodeId } from '../../../core/ids.ts'
 import type { NodeServices, ServingHost } from '../../feature-api.ts'
 
@@ -17,6 +18,8 @@ export interface Answers {
   isInUse(names: readonly string[]): boolean
   /** True if the node has an active range, but cannot hand it over because it has had no client. */
   isDormantOwner(names: readonly string[]): Promise<boolean>
+  /** True if the node would answer a request for none of the sequences. */
+  lacksRanges(names: readonly string[]): Promise<boolean>
   /** Starts the services that hand over ranges. */
   wake(): Promise<boolean>
 }
@@ -49,7 +52,16 @@ const ask = async (
 
 const askPromptly: typeof ask = (...request) => Promise.race([ask(...request), delay(promptMs, false, { ref: false })])
 
-const nearNodes = ({ topology }: ServingHost): readonly NodeId[] => topology().others.filter(topology().isNear)
+const nearNodes = ({ topology, hasFailed }: ServingHost): readonly NodeId[] =>
+  topology().others.filter((node) => topology().isNear(node) && !hasFailed(node))
+
+/** Returns true if only a node that has failed can have these active ranges. A request for them would delay the failover. */
+export const isOwnerLost = async (host: ServingHost, names: readonly string[]): Promise<boolean> => {
+  const { others } = host.topology()
+  const running = others.filter((node) => !host.hasFailed(node))
+  if (running.length === others.length || host.clusterVersion() < clusterVersions['0.6.0']) return false
+  return (await Promise.all(running.map((node) => ask(host, node, 'lacksRanges', names)))).every(Boolean)
+}
 
 export const isUsedElsewhere = async (host: ServingHost, name: string): Promise<boolean> =>
   host.nodeApi.isSecondary ||
