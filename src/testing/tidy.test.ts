@@ -184,7 +184,7 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
     sequences: `check_scans declare_copied_bounds drawn_by enforce_range every_sequence finish_sequences forget_node moved_sequences open_sequences
       place_sequences row_draws set_node settle_sequences truncate_restarted`,
     'shared-objects': 'flag_shared_write shared_write_count',
-    slots: 'output_settings slot_changes use_slot',
+    slots: 'change_text finish_slot_changes output_settings slot_changes use_slot',
     'table-locks': 'lock_elsewhere lock_for_other',
   },
   activity: { 'advisory-locks': 'advisory_lock', 'pid-registry': 'cluster_pid living_session' },

@@ -5,13 +5,13 @@ import { after, beforeEach, test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
 import type pg from 'pg'
 import { consumeChanges, insertedIds } from '#testing/change-consumer.ts'
-import { withClient } from '#testing/client.ts'
+import { sendCancel, withClient } from '#testing/client.ts'
 import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual, checksums, waitForQuiescence } from '#testing/equality.ts'
 import { errorOf, outcomeOf } from '#testing/errors.ts'
 import { startPlainServer } from '#testing/plain-server.ts'
-import { changeSilently } from '#testing/private-server.ts'
+import { changeSilently, connectBypassingAgent } from '#testing/private-server.ts'
 import { changesOf, connectReplication } from '#testing/replication-client.ts'
 import { until, untilSucceeds } from '#testing/wait.ts'
 import { useCluster } from '../system/rules-cluster.ts'
@@ -35,10 +35,8 @@ const getIds = async (slot: string, table: string, rest = 'null, null'): Promise
   insertedIds([{ changes: await column(`select data from pg_logical_slot_get_changes('${slot}', ${rest})`) }], table)
 const range = (from: number, to: number): number[] => Array.from({ length: to - from + 1 }, (_, at) => from + at)
 
-async function open(url: string): Promise<pg.Client & AsyncDisposable> {
-  const client = await connectTo(url)
-  return Object.assign(client, { [Symbol.asyncDispose]: () => client.end() })
-}
+const disposable = (client: pg.Client) => Object.assign(client, { [Symbol.asyncDispose]: () => client.end() })
+const open = (url: string) => connectTo(url).then(disposable)
 
 /** Creates a table and a slot of the same name, and drops the slot on disposal. */
 async function openSlot(name: string, plugin = 'test_decoding'): Promise<AsyncDisposable> {
@@ -108,6 +106,47 @@ test('a client that polls by SQL gets each change once, across moves and kills',
   await bench.cluster().command(['start', 'n3'])
   await bench.serving()
   assert.deepEqual(await peek('polled'), [])
+})
+
+test('a poll that fails or times out consumes nothing', { skip }, async () => {
+  await using _ = await openSlot('failing')
+  await using poller = await open(bench.cluster().url)
+  await app.query(`insert into failing select i, repeat('x', 100) from generate_series(1, 5000) i`)
+  const poll = `select data from pg_logical_slot_get_changes('failing', null, null)`
+  assert.equal(
+    await outcomeOf(poller.query(`set local work_mem = 64; set local temp_file_limit = 800; ${poll}`)),
+    '53400',
+  )
+  assert.deepEqual(await getIds('failing', 'failing'), range(1, 5000))
+
+  await app.query('insert into failing values (0)')
+  await using blocker = await connectBypassingAgent(
+    bench.cluster(),
+    Number(await one('select node from allwrite.node')),
+  ).then(disposable)
+  await blocker.query('begin read write; select from allwrite.slot for update')
+  const polled = column(poll, [], poller)
+  const isConfirming = `select count(*) from pg_locks where not granted and locktype = 'transactionid'`
+  await until('the confirmation waits', async () => (await one(isConfirming, blocker)) === '1')
+  await sendCancel(bench.cluster().url, poller)
+  await blocker.query('rollback')
+  assert.deepEqual(insertedIds([{ changes: await polled }], 'failing'), [0])
+  assert.deepEqual(await peek('failing'), [])
+})
+
+test('a poll returns large values and binary messages', { skip }, async () => {
+  await using _ = await openSlot('large')
+  await app.query(`insert into large values (1, repeat('ab', 9000000)), (2, 'small')`)
+  await app.query(`select pg_logical_emit_message(true, 'binary', '\\x0800ff'::bytea)`)
+  const text = (id: number, value: string) =>
+    `octet_length('table public.large: INSERT: id[integer]:${id} v[text]:''''' || ${value})`
+  const message = `octet_length('message: transactional: 1 prefix: binary, sz: 3 content:') + 3`
+  assert.deepEqual(
+    await column(
+      `select octet_length(data) from pg_logical_slot_get_changes('large', null, null) where octet_length(data) > 30`,
+    ),
+    await column(`values (${text(1, `repeat('ab', 9000000)`)}), (${text(2, `'small'`)}), (${message})`),
+  )
 })
 
 test('the current LSN, an upper limit and an advance refer to the stream', { skip }, async () => {
@@ -265,7 +304,15 @@ test('a subscriber copies and follows through the cluster URL, while each node i
   await shop.query(`select pg_create_logical_replication_slot('feed', 'pgoutput')`)
   assert.equal(await outcomeOf(peek('feed')), '55000', 'it belongs to the other database')
   await shop.end()
-  await app.query('drop database shop')
+  await using streaming = await connectReplication(url.href)
+  streaming.start(`START_REPLICATION SLOT feed LOGICAL 0/0 (proto_version '1', publication_names 'feed')`)
+  await until(
+    'it streams',
+    async () => (await column('select slot_name from pg_replication_slots where active')).join() === 'feed',
+  )
+  assert.equal(await outcomeOf(app.query('drop database shop')), '55006')
+  await streaming[Symbol.asyncDispose]()
+  await untilSucceeds('the database is dropped', () => app.query('drop database shop'))
   await until(
     'the slot is gone',
     async () => (await one(`select count(*) from pg_replication_slots where failover`)) === '0',

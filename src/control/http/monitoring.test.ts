@@ -15,6 +15,7 @@ import {
   proxyMetrics,
   quorumMetrics,
   regionMetrics,
+  slotMetrics,
   verificationMetrics,
 } from './metrics.ts'
 import type { MachineStatus } from '../status.ts'
@@ -26,6 +27,7 @@ test('the dashboard and the alert rules name only metrics that exist', () => {
     backupMetrics(undefined),
     quorumMetrics([]),
     regionMetrics([]),
+    slotMetrics([]),
     verificationMetrics(undefined),
     nodeMetrics([]),
     proxyMetrics({ endpoints: [], pinnedMoves: 0, pin: { epoch: 0, node: 0 } }),

@@ -153,7 +153,10 @@ BEGIN
   IF command = 'drop' AND EXISTS (SELECT FROM pg_subscription WHERE subdbid = target.oid AND subname <> 'allwrite') THEN
     RAISE EXCEPTION 'database "%" is being used by logical replication subscription', shown USING ERRCODE = '55006';
   ELSIF command = 'drop' AND EXISTS (SELECT FROM pg_get_replication_slots() s, LATERAL pg_stat_get_activity(s.active_pid) a
-                                   WHERE s.datoid = target.oid AND s.active_pid IS NOT NULL AND a.usesysid <> 'allwrite'::regrole) THEN
+                                   WHERE s.datoid = target.oid AND s.active_pid IS NOT NULL AND a.usesysid <> 'allwrite'::regrole
+                                   UNION ALL SELECT FROM pg_replication_slots s
+                                   WHERE s.datoid = target.oid AND s.active AND s.catalog_xmin IS NULL) THEN
+    -- The second query finds cluster slots (features/slots).
     RAISE EXCEPTION 'database "%" is used by an active logical replication slot', shown USING ERRCODE = '55006';
   END IF;
   IF NOT coalesce((wanted->>'force')::boolean, false) THEN

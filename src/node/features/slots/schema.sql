@@ -88,15 +88,36 @@ RETURN (SELECT encode(convert_to(json_object_agg(name, current_setting(name))::t
 -- Returns the changes of all pages, given the response to the call that has started the read.
 CREATE OR REPLACE FUNCTION allwrite.slot_changes(page json, OUT lsn pg_lsn, OUT xid xid, OUT data bytea)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE parts bytea := '';
 BEGIN
   LOOP
-    RETURN QUERY SELECT (r ->> 0)::pg_lsn, (r ->> 1)::xid, decode(r ->> 2, 'hex')
-      FROM json_array_elements(page -> 'rows') r;
-    EXIT WHEN (page ->> 'more')::boolean IS NOT TRUE;
+    RETURN QUERY SELECT (r ->> 0)::pg_lsn, (r ->> 1)::xid,
+           CASE n WHEN 1 THEN parts ELSE '' END || decode(r ->> 2, 'hex')
+      FROM json_array_elements(page -> 'rows') WITH ORDINALITY e (r, n);
+    EXIT WHEN page -> 'reached' IS NOT NULL;
+    parts := coalesce(parts || decode(page ->> 'part', 'hex'), '');
     page := allwrite.ask_slots('{"call": "more"}');
   END LOOP;
 END $$;
-REVOKE ALL ON FUNCTION allwrite.slot_changes(json) FROM PUBLIC;
+
+-- Consumes the changes, once the caller has stored them. The commit of that cannot be withdrawn, so a cancel or a
+-- timeout comes too late: the client must get the rows.
+CREATE OR REPLACE FUNCTION allwrite.finish_slot_changes() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  LOOP
+    BEGIN
+      PERFORM allwrite.ask_slots('{"call": "finish"}');
+      RETURN;
+    EXCEPTION WHEN query_canceled THEN NULL;
+    END;
+  END LOOP;
+END $$;
+
+-- As in PostgreSQL, the text of a change is not validated, because a logical message can have any bytes.
+CREATE OR REPLACE FUNCTION allwrite.change_text(bytea) RETURNS text LANGUAGE internal IMMUTABLE STRICT AS 'byteasend';
+REVOKE ALL ON FUNCTION allwrite.slot_changes(json), allwrite.finish_slot_changes(), allwrite.change_text(bytea)
+  FROM PUBLIC;
 
 CREATE OR REPLACE FUNCTION pg_catalog.pg_create_logical_replication_slot(INOUT slot_name name, plugin name,
   temporary boolean DEFAULT false, twophase boolean DEFAULT false, failover boolean DEFAULT false, OUT lsn pg_lsn)
@@ -120,18 +141,21 @@ BEGIN
 END $$;
 
 SET LOCAL allow_system_table_mods = on;
+-- Beside cluster LSNs, the agent's own slots would seem to lag.
 CREATE OR REPLACE VIEW pg_catalog.pg_replication_slots AS
+WITH cluster AS MATERIALIZED (SELECT allwrite.slot_state('list') -> 'slots' AS slots)
 SELECT s.slot_name, s.plugin, s.slot_type, s.datoid, d.datname AS database, s.temporary, s.active, s.active_pid, s.xmin,
        s.catalog_xmin, s.restart_lsn, s.confirmed_flush_lsn, s.wal_status, s.safe_wal_size, s.two_phase, s.two_phase_at,
        s.inactive_since, s.conflicting, s.invalidation_reason, s.failover, s.synced
   FROM pg_get_replication_slots() s LEFT JOIN pg_database d ON d.oid = s.datoid
  WHERE NOT starts_with(s.slot_name, '@slotCopyPrefix@')
+   AND (s.slot_name !~ '^allwrite(_\d+)?$' OR (SELECT c.slots IS NULL FROM cluster c))
 UNION ALL
 SELECT s.name, s.plugin, 'logical', d.oid, d.datname, s.is_temporary, s.pid IS NOT NULL, s.pid, NULL,
        NULL, CASE WHEN NOT s.is_lost THEN s.confirmed END, s.confirmed,
        CASE WHEN s.is_lost THEN 'lost' ELSE 'reserved' END, NULL, false, NULL,
        NULL, false, CASE WHEN s.is_lost THEN 'wal_removed' END, NOT s.is_temporary, false
-  FROM json_to_recordset(allwrite.slot_state('list') -> 'slots')
+  FROM json_to_recordset((SELECT c.slots FROM cluster c))
     AS s (name name, database oid, plugin name, confirmed pg_lsn, is_lost boolean, is_temporary boolean, pid integer)
   JOIN pg_database d ON d.oid = s.database OR s.database = 0 AND d.datname = 'postgres';
 SET LOCAL allow_system_table_mods = off;

@@ -13,11 +13,12 @@ import { formatLabel, greatest, least } from './labels.ts'
 import { readChanges, type ReadEvent } from './reader.ts'
 import type { SlotState } from './state.ts'
 
-/** A response has more changes only as far as the server's last piece goes. */
+/** A larger row has a page of its own, or several. */
 const pageBytesMax = 1024 * 1024
+const partBytes = 8 * 1024 * 1024
 
 export type SqlCall =
-  | { readonly call: 'current' | 'list' | 'more' }
+  | { readonly call: 'current' | 'list' | 'more' | 'finish' }
   | { readonly call: 'create'; readonly slot: string; readonly plugin: string; readonly temporary: boolean }
   | { readonly call: 'drop'; readonly slot: string }
   | { readonly call: 'advance'; readonly slot: string; readonly upto: string }
@@ -38,37 +39,44 @@ interface ReadCall {
 interface Page {
   /** LSN, transaction ID and hexadecimal data. */
   readonly rows: (readonly [string, number, string])[]
-  readonly more: boolean
+  /** The next part of a large row's data. The first row of a later page has the last part. */
+  readonly part?: string
+  /** Set on the last page: the LSN that follows all rows. */
+  readonly reached?: string
 }
 
-/** Yields the pages of one call. The last one follows the confirmation. */
+interface Cursor {
+  readonly stop: AbortController
+  readonly consumes: boolean
+  pages?: AsyncGenerator<Page, void>
+  reached?: bigint
+  finishing?: Promise<void>
+}
+
 async function* pagesOf(
   batches: AsyncIterable<readonly ReadEvent[]>,
   { end, count }: { readonly end: bigint; readonly count: number },
-  confirm: (lsn: bigint) => Promise<void>,
 ): AsyncGenerator<Page, void> {
-  let [rows, bytes, total]: [Page['rows'], number, number] = [[], 0, 0]
-  let reached: bigint | undefined
-  reading: for await (const events of batches) {
+  const rows: Page['rows'] = []
+  let [bytes, total] = [0, 0]
+  for await (const events of batches)
     for (const event of events) {
-      if (event.kind === 'notice') continue
-      if (event.kind === 'progress' ? event.lsn >= end : event.commit >= end) reached = end
-      else if (event.kind !== 'progress') {
-        rows.push([formatLsn(event.lsn), event.xid, event.data.toString('hex')])
-        bytes += event.data.length
-        total += 1
-        if (event.kind === 'commit' && total >= count) reached = event.lsn
+      if (event.kind === 'notice' || (event.kind === 'progress' && event.lsn < end)) continue
+      if (event.kind === 'progress' || event.commit >= end) return yield { rows, reached: formatLsn(end) }
+      let { data } = event
+      if (bytes + data.length > pageBytesMax) {
+        yield { rows: rows.splice(0) }
+        bytes = 0
       }
-      if (reached !== undefined) break reading
+      for (; data.length > partBytes; data = data.subarray(partBytes))
+        yield { rows: [], part: data.toString('hex', 0, partBytes) }
+      rows.push([formatLsn(event.lsn), event.xid, data.toString('hex')])
+      bytes += data.length
+      if (++total >= count && event.kind === 'commit') return yield { rows, reached: formatLsn(event.lsn) }
     }
-    if (bytes < pageBytesMax) continue
-    yield { rows, more: true }
-    ;[rows, bytes] = [[], 0]
-  }
-  if (reached === undefined) throw new AllwriteError('cancelled', 'the statement has ended')
-  await confirm(reached)
-  yield { rows, more: false }
 }
+
+const endedError = (): AllwriteError => new AllwriteError('cancelled', 'the statement has ended')
 
 export class SqlCalls {
   readonly #host: ServingHost
@@ -76,7 +84,7 @@ export class SqlCalls {
   readonly #state: SlotState
   readonly #service: SlotService
   /** The unfinished reads, by PID. */
-  readonly #cursors = new Map<number, { readonly stop: AbortController; pages?: AsyncGenerator<Page, void> }>()
+  readonly #cursors = new Map<number, Cursor>()
 
   constructor(host: ServingHost, keeper: SlotKeeper, state: SlotState, service: SlotService) {
     this.#host = host
@@ -110,6 +118,8 @@ export class SqlCalls {
         return this.#read(pid, request)
       case 'more':
         return this.#nextPage(pid)
+      case 'finish':
+        return this.#finishRead(pid)
     }
   }
 
@@ -154,9 +164,7 @@ export class SqlCalls {
     const [host, service] = [this.#host, this.#service]
     if (options.length % 2 !== 0) throw slotError('0A000', 'array must have even number of elements')
     this.end(pid)
-    const cursor: { readonly stop: AbortController; pages?: AsyncGenerator<Page, void> } = {
-      stop: new AbortController(),
-    }
+    const cursor: Cursor = { stop: new AbortController(), consumes: call === 'get' }
     const { signal } = cursor.stop
     this.#cursors.set(pid, cursor)
     const lease = await service.acquire(pid, name, 0n)
@@ -179,17 +187,25 @@ export class SqlCalls {
       signal,
     })
     const end = greatest(start, upto === null ? lease.current : least(parseLsn(upto), lease.current))
-    cursor.pages = pagesOf(batches, { end, count: count !== null && count > 0 ? count : Infinity }, async (lsn) => {
-      if (call === 'get' && !signal.aborted) await service.confirm(pid, lsn)
-    })
+    cursor.pages = pagesOf(batches, { end, count: count !== null && count > 0 ? count : Infinity })
     return this.#nextPage(pid)
   }
 
   async #nextPage(pid: number): Promise<Page> {
     const cursor = this.#cursors.get(pid)
     const { value } = (await cursor?.pages?.next()) ?? {}
-    if (value === undefined) throw new AllwriteError('cancelled', 'the statement has ended')
-    if (!value.more && this.#cursors.get(pid) === cursor) this.end(pid)
+    if (cursor === undefined || value === undefined) throw endedError()
+    if (value.reached !== undefined) cursor.reached = parseLsn(value.reached)
     return value
+  }
+
+  /** The backend has stored all rows. If a cancel interrupts its wait, it repeats this call. */
+  async #finishRead(pid: number): Promise<true> {
+    const cursor = this.#cursors.get(pid)
+    if (cursor?.reached === undefined) throw endedError()
+    await (cursor.finishing ??= cursor.consumes ? this.#service.confirm(pid, cursor.reached) : Promise.resolve())
+    cursor.stop.abort()
+    if (this.#cursors.get(pid) === cursor) this.#service.release(pid)
+    return true
   }
 }

@@ -19,7 +19,8 @@ DECLARE
     'upto', $2, 'count', $3, 'options', $4, 'settings', allwrite.output_settings(), 'binary', false));
 BEGIN
   IF page IS NOT NULL THEN
-    RETURN QUERY SELECT c.lsn, c.xid, convert_from(c.data, 'UTF8') FROM allwrite.slot_changes(page) c;
+    RETURN QUERY SELECT c.lsn, c.xid, allwrite.change_text(c.data) FROM allwrite.slot_changes(page) c;
+    PERFORM allwrite.finish_slot_changes();
     RETURN;
   END IF;
   -- Only flushed WAL is decoded, and journaled transactions commit locally without a flush.
@@ -58,6 +59,7 @@ DECLARE
 BEGIN
   IF page IS NOT NULL THEN
     RETURN QUERY SELECT c.lsn, c.xid, c.data FROM allwrite.slot_changes(page) c;
+    PERFORM allwrite.finish_slot_changes();
     RETURN;
   END IF;
   -- Only flushed WAL is decoded, and journaled transactions commit locally without a flush.
