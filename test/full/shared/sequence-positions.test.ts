@@ -147,6 +147,7 @@ const alterations = [
   'alter sequence kept.t_id_seq owned by none',
   'alter table kept.t alter note type varchar',
   'alter sequence kept.t_id_seq as bigint',
+  'alter table kept.t owner to pg_monitor',
 ]
 
 /** Sets a sequence after each alteration, rolls back, and returns the values that follow. */

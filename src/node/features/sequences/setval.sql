@@ -159,6 +159,11 @@ BEGIN
   PERFORM allwrite.check_scans(target);
   current := (allwrite.raw_pg_get_sequence_data(target)).last_value;
   is_own := coalesce(allwrite.own_write(held.xmin), false);
+  -- DDL such as OWNER TO leaves the range alone, but the agent would wait for its lock.
+  IF NOT is_own AND allwrite.last_checkpoint() >= 0 THEN
+    is_own := EXISTS (SELECT FROM pg_lock_status() l WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.relation = target
+      AND l.mode IN ('ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock'));
+  END IF;
   IF NOT is_own AND allwrite.has_agent() THEN
     PERFORM allwrite.set_with_agent(target, current, value, called);
     RETURN;
