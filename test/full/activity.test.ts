@@ -266,6 +266,15 @@ test(
   },
 )
 
+test('a termination reports the end of its session while another node hangs', { skip }, async () => {
+  const [operator, victim] = [await connect(1), await connect(1)]
+  const pid = await backendOf(victim)
+  await operator.query(`set allwrite.consistency = 'eventual'`)
+  await whileStopped(bench.cluster().nodes[1]!.agentPid, async () =>
+    assert.deepEqual(await rowsOf(operator, 'select pg_terminate_backend($1, 20000)', pid), [[true]]),
+  )
+})
+
 test('a replication connection reads the views of its own server', { skip }, async () => {
   const client = new pg.Client({
     connectionString: bench.cluster().urlOf(1),

@@ -33,6 +33,8 @@ export interface SignalRequest {
 export interface SignalResult {
   /** Null if no node has the session. */
   readonly sent: boolean | null
+  /** The node that has the session. */
+  readonly node?: number
   /** PostgreSQL's error, if it rejected the signal. */
   readonly error?: Pick<pg.DatabaseError, 'code' | 'message' | 'detail'>
 }
@@ -146,7 +148,7 @@ export const createClusterActivity = (services: NodeServices, query: Query): Clu
           const result = await (target === node
             ? signalHere(request)
             : (peers.send(target, 'signal', request) as Promise<SignalResult>))
-          if (result.sent !== null) resolve({ ...result, missing: [] })
+          if (result.sent !== null) resolve({ ...result, node: target, missing: [] })
         } catch {
           missing.push(target)
         }

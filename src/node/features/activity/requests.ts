@@ -30,6 +30,11 @@ export const executeRequest = async (
   const [type = '', ...words] = String(about).split(' ')
   if (['sequence-positions', 'missed-notifications', 'slots', 'client-counts'].includes(type))
     return respond(await activity.forward(type, { databaseOid: database.oid, role: reader.name, words }))
+  if (type === 'probe' && typeof pid === 'number') {
+    const { missing, sent } = await activity.signal({ pid, signal: type, sender: reader.name }, database)
+    const unknown = missing.filter((node) => words.includes(String(node)))
+    return respond({ ended: sent === null && unknown.length === 0 }, unknown)
+  }
   switch (about) {
     case 'local sessions':
       return respond(restrictTo(reader, mergeProcesses(await activity.readLocal())))
@@ -63,11 +68,10 @@ export const executeRequest = async (
       return respond(mergeLocks(snapshots), missing)
     }
     case 'cancel':
-    case 'terminate':
-    case 'probe': {
+    case 'terminate': {
       if (typeof pid !== 'number' || pid <= 0) return respond({ sent: null })
       const { missing, ...result } = await activity.signal({ pid, signal: about, sender: reader.name }, database)
-      return respond({ ...result, ended: result.sent === null && missing.length === 0 }, missing)
+      return respond(result, missing)
     }
     default:
       throw new AllwriteError('configuration', 'unknown request')

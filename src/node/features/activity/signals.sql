@@ -52,7 +52,10 @@ BEGIN
     RAISE WARNING 'PID % is not a PostgreSQL backend process', target;
     RETURN false;
   END IF;
-  WHILE timeout > 0 AND (allwrite.ask_cluster('probe', target) ->> 'ended')::boolean IS NOT TRUE LOOP
+  -- Only the node that has sent the signal must respond.
+  WHILE timeout > 0
+    AND (allwrite.ask_cluster(concat_ws(' ', 'probe', result ->> 'node'), target) ->> 'ended')::boolean IS NOT TRUE
+  LOOP
     IF extract(epoch FROM clock_timestamp() - started) * 1000 >= timeout THEN
       RAISE WARNING 'backend with PID % did not terminate within % milliseconds', target, timeout;
       RETURN false;
