@@ -15,7 +15,7 @@ import type {
 import { mayReadSettings } from './settings/read-only-guard.ts'
 import { isProvablyReadOnly, runsOnlyBuiltins } from './read-only-proof.ts'
 import { classifyNotify } from './notify.ts'
-import { rejectRemainingNotify, replaceNotifyWithCalls } from './notify-in-code.ts'
+import { rejectRemainingNotify, replaceNotifyWithCalls, runsParameter } from './notify-in-code.ts'
 import { parse, replaceBytes, some, tokens } from '../parser/parser.ts'
 import type { ParsedStatement } from '../parser/parser.ts'
 import { reachOf, reachOfCommand } from './code/reach.ts'
@@ -316,6 +316,7 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
     createsTemp: createsNames.has(type) || some(piece.node, (node) => node['relpersistence'] === 't'),
     holdCursor: hold,
     ...(runsCode && !opaque ? { provenCode: true as const } : {}),
+    ...(opaque && runsParameter(piece.node, deps.catalogFacts) ? { runsParameter: true as const } : {}),
     ...(effects?.mayDeclare ? { mayDeclare: true as const } : {}),
     ...(effects?.sequences === undefined ? {} : { sequences: effects.sequences }),
     ...(tables === undefined ? {} : { schemaTables: tables }),

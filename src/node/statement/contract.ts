@@ -66,8 +66,8 @@ export interface CatalogFacts {
   mayTakeLocks(name: string): boolean
   maySkipWrites(name: string): boolean
   mayLockWeakly?(name: string): boolean
-  /** Returns true if a function or procedure of this name may itself run SQL that it has computed. */
-  runsComputedSql?(name: string): boolean
+  /** Returns true if a function or procedure of this name may itself run one of its arguments as a command. */
+  runsGivenSql?(name: string): boolean
   /**
    * Returns the effects of a SELECT, INSERT, UPDATE, DELETE or MERGE in a session without temporary objects. Returns
    * undefined if it may run opaque code.
@@ -430,6 +430,8 @@ export interface WriteStatement extends Common, Reach {
   readonly rowAccess?: RowAccess
   /** See {@link ReadOnlyStatement.asksSettings}. */
   readonly asksSettings?: true
+  /** A parameter is an argument of a function that may run it as a command. */
+  readonly runsParameter?: true
   /** The statement is DECLARE … WITH HOLD. Its query runs when the transaction commits. */
   readonly holdCursor: boolean
   readonly prepare?: { readonly name: string; readonly inner: ClassifiedStatement }

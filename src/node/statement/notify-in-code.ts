@@ -5,10 +5,11 @@
  * @module
  */
 import { quoteLiteral } from '../../core/quote.ts'
-import type { CatalogFacts, RejectedStatement } from './contract.ts'
+import type { CatalogFacts, RejectedStatement, WriteStatement } from './contract.ts'
 import { functionCallOf } from './notify.ts'
 import { parse, replaceBytes, some, tokens } from '../parser/parser.ts'
 import type { ParsedStatement, Token } from '../parser/parser.ts'
+import { executesNotify } from './parse/dynamic-sql.ts'
 import { beginsStatement, codeTokens } from './parse/procedural-code.ts'
 import { refuse } from './unsupported.ts'
 import { constant, isTree, list, names, text, tree } from '../parser/tree.ts'
@@ -78,26 +79,38 @@ export function rejectRemainingNotify(
         })
       : undefined
   }
-  if (!bodiesOf(type, body).some(notifies) && !passesNotify(piece.node, facts)) return undefined
-  return refuse(source, tag, offset, 'this form of NOTIFY inside a function or DO block', {
+  const passesNotify = passesCommand(piece.node, facts, ({ sval }) => typeof sval === 'string' && isNotifyCommand(sval))
+  return passesNotify || bodiesOf(type, body).some(notifies) ? refuseInCode(source, tag, offset) : undefined
+}
+
+/** Returns true if a parameter is an argument of a function that may run it. See {@link rejectBoundNotify}. */
+export const runsParameter = (statement: Tree, facts: CatalogFacts): boolean =>
+  passesCommand(statement, facts, (node) => node['ParamRef'] !== undefined)
+
+/** Returns the rejection for a statement that {@link runsParameter}, if one of these values is a NOTIFY command. */
+export const rejectBoundNotify = (
+  { text: source, tag, offset }: WriteStatement,
+  values: readonly string[],
+): RejectedStatement | undefined => (values.some(isNotifyCommand) ? refuseInCode(source, tag, offset) : undefined)
+
+const refuseInCode = (source: string, tag: string, offset: number): RejectedStatement =>
+  refuse(source, tag, offset, 'this form of NOTIFY inside a function or DO block', {
     detail: 'Listeners on other nodes would not be notified.',
     hint: 'Use PERFORM pg_notify(channel, payload), or SELECT.',
   })
-}
 
-const isNotifyCommand = (sql: string): boolean => {
+function isNotifyCommand(sql: string): boolean {
+  if (!/notify/i.test(sql)) return false
   const parsed = parse(sql)
   return parsed.kind === 'statements' && parsed.pieces.some(({ type }) => type === 'NotifyStmt')
 }
 
-/** Returns true if a call has a NOTIFY command as a constant argument, and its function may run that command. */
-const passesNotify = (statement: Tree, facts: CatalogFacts): boolean =>
+/** Returns true if a call has such an argument, and its function may run an argument as a command. */
+const passesCommand = (statement: Tree, facts: CatalogFacts, isCommand: (node: Tree) => boolean): boolean =>
   some(
     statement,
     ({ funcname, args }) =>
-      funcname !== undefined &&
-      facts.runsComputedSql?.(names(funcname).at(-1) ?? '') === true &&
-      some(args, ({ sval }) => typeof sval === 'string' && isNotifyCommand(sval)),
+      funcname !== undefined && some(args, isCommand) && facts.runsGivenSql?.(names(funcname).at(-1) ?? '') === true,
   )
 
 const bodiesOf = (type: string, body: Tree): readonly string[] => optionOf(type, body, 'as')
@@ -132,76 +145,4 @@ function notifyingAt(found: readonly Token[]): number[] {
     const named = /^(?:"|u&"|[a-z_\u0080-\uffff])/i.test(found[at + 1]?.text ?? '')
     return here === 'notify' && !declaring && beginsStatement(found, at) && named ? [at] : []
   })
-}
-
-/** Returns the text of a string literal without its quotes, or undefined for another token. Escapes become spaces. */
-const literalText = ({ text: source }: Token): string | undefined => {
-  const [quote] = /^(?:e?'|\$[^$]*\$)/i.exec(source) ?? []
-  if (quote === undefined) return undefined
-  return source.slice(quote.length, quote.endsWith("'") ? -1 : -quote.length).replaceAll(/\\[nrt]/g, ' ')
-}
-
-/** Returns true if the token is a string in which a NOTIFY statement begins. The string may end in the middle of it. */
-function holdsNotify(token: Token): boolean {
-  const source = literalText(token)
-  if (source === undefined) return false
-  // An unterminated quote after the keyword would stop the lexer.
-  return [...source.matchAll(/notify\b/gi)].some(({ index }) => {
-    const before = codeTokens(`${source.slice(0, index)}notify`)
-    return before.at(-1)?.text === 'notify' && beginsStatement(before, before.length - 1)
-  })
-}
-
-/** Splits PL/pgSQL code into its statements and declarations. A condition counts as a statement. */
-function statementsOf(found: readonly Token[]): Token[][] {
-  const statements: Token[][] = []
-  let openCases = 0
-  for (const [at, token] of found.entries()) {
-    const [word, before] = [token.text.toLowerCase(), found[at - 1]?.text.toLowerCase()]
-    const begins = before === ';' || (openCases === 0 && (beginsStatement(found, at) || before === 'declare'))
-    if (begins) statements.push([])
-    statements.at(-1)?.push(token)
-    // THEN and ELSE do not end a statement inside a CASE expression.
-    if (begins) openCases = 0
-    else if (word === 'case' && before !== 'end') openCases += 1
-    else if (word === 'end' && openCases > 0) openCases -= 1
-  }
-  return statements
-}
-
-/** Returns the variable that a statement or declaration assigns, in lower case. */
-function assignedVariable(words: readonly string[]): string | undefined {
-  if (['for', 'foreach'].includes(words[0] ?? '')) return words[1]
-  if (['select', 'with'].includes(words[0] ?? '')) {
-    const into = words.findIndex((word, at) => word === 'into' && !['insert', 'merge'].includes(words[at - 1] ?? ''))
-    return into === -1 ? undefined : words.slice(into + 1).find((word) => word !== 'strict')
-  }
-  const isCommand = /^(?:if|elsif|when|case|while|raise|perform|execute|insert|update|delete|return)$/.test(
-    words[0] ?? '',
-  )
-  return !isCommand && words.some((word) => [':=', '=', 'default'].includes(word)) ? words[0] : undefined
-}
-
-/** The right operand of these is a key, which is no part of the result. */
-const keyOperators: ReadonlySet<string> = new Set(['->', '->>', '?'])
-
-/** Returns true if a string with a NOTIFY statement reaches an EXECUTE, directly or through variables. */
-function executesNotify(found: readonly Token[]): boolean {
-  const statements = statementsOf(found)
-  const variables = new Set<string>()
-  const carries = (token: Token, at: number, statement: readonly Token[]): boolean =>
-    !keyOperators.has(statement[at - 1]?.text ?? '') && (variables.has(token.text.toLowerCase()) || holdsNotify(token))
-  for (let known = -1; known < variables.size;) {
-    known = variables.size
-    for (const statement of statements) {
-      const words = statement.map((token) => token.text.toLowerCase())
-      const variable = assignedVariable(words)
-      if (variable !== undefined && statement.some(carries)) variables.add(variable)
-      if (words[0] !== 'execute') continue
-      // The parameters after USING are not executed.
-      const end = words.findIndex((word) => word === 'using' || word === 'into')
-      if (statement.slice(0, end === -1 ? undefined : end).some(carries)) return true
-    }
-  }
-  return false
 }

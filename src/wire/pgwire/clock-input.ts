@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { readBindValues } from './messages.ts'
 
 const specialWords = /\b(?:now|today|tomorrow|yesterday)\b/gi
 
@@ -18,20 +19,4 @@ export function mayBeClockInput(text: string): boolean {
 }
 
 /** Returns true if a parameter of this Bind message may be such an input, or if the message is malformed. */
-export function mayBindClockInput(bind: Buffer): boolean {
-  try {
-    // The names of the portal and the statement precede the format codes.
-    let at = bind.indexOf(0, bind.indexOf(0, 5) + 1) + 1
-    at += 2 + 2 * bind.readUInt16BE(at)
-    const count = bind.readUInt16BE(at)
-    at += 2
-    for (let index = 0; index < count; index++) {
-      const end = at + 4 + Math.max(0, bind.readInt32BE(at))
-      if (mayBeClockInput(bind.toString('latin1', at + 4, end))) return true
-      at = end
-    }
-    return false
-  } catch {
-    return true
-  }
-}
+export const mayBindClockInput = (bind: Buffer): boolean => readBindValues(bind)?.some(mayBeClockInput) ?? true

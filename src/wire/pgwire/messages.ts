@@ -216,6 +216,24 @@ export const readBind = (whole: Buffer): { readonly portal: string; readonly sta
   return { portal, statement: nameAt(whole, 6 + portal.length) }
 }
 
+/** Returns the parameters of a Bind, decoded as latin1, or undefined if the message is malformed. NULL is empty. */
+export function readBindValues(whole: Buffer): string[] | undefined {
+  try {
+    // The names of the portal and the statement precede the format codes.
+    let at = whole.indexOf(0, whole.indexOf(0, 5) + 1) + 1
+    at += 2 + 2 * whole.readUInt16BE(at)
+    const length = whole.readUInt16BE(at)
+    at += 2
+    return Array.from({ length }, () => {
+      const start = at + 4
+      at = start + Math.max(0, whole.readInt32BE(at))
+      return whole.toString('latin1', start, at)
+    })
+  } catch {
+    return undefined
+  }
+}
+
 /** Returns the portal name of an Execute message. */
 export const readExecute = (whole: Buffer): string => nameAt(whole, 5)
 

@@ -77,11 +77,16 @@ test(
 test('a NOTIFY command is rejected as an argument of a function that may run it', { skip }, async () => {
   await bench.setUp(
     `create function run_text(command text) returns void language plpgsql as 'begin execute command; end'`,
-    `create function echo_text(message text) returns text language plpgsql as 'begin return message; end'`,
+    `create function echo_text(message text) returns text language plpgsql
+       as $$ begin execute format('select %L', message) into message; return message; end $$`,
   )
   await bench.withClient(1, async (client) => {
     await assert.rejects(client.query(`select run_text('select 1; notify admin')`), { code: '0A000' })
     await client.query(`select run_text('select 1 as notify'), echo_text('notify admin')`)
+    const bound = { name: 'run', text: 'select run_text($1)' }
+    await assert.rejects(client.query({ ...bound, values: ['NOTIFY admin'] }), { code: '0A000' })
+    await client.query({ ...bound, values: ['select 1 as notify'] })
+    assert.deepEqual((await client.query('select echo_text($1) as said', ['Notify me'])).rows, [{ said: 'Notify me' }])
   })
 })
 

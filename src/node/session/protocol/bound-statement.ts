@@ -5,7 +5,9 @@
  *
  * @module
  */
+import { readBindValues } from '../../../wire/pgwire/messages.ts'
 import { firstUnpinnedOid, type ClassifiedStatement, type ReadOnlyStatement } from '../../statement/contract.ts'
+import { rejectBoundNotify } from '../../statement/notify-in-code.ts'
 import { reclassify, type ClassifyingSession } from './decode-sql.ts'
 
 /** Records on the statement whether a declared parameter type is not built in. @param types as encoded in Parse */
@@ -23,7 +25,11 @@ export const hasCodedParameters = (core: ClassifyingSession, statement: Classifi
 export function statementOfPortal(
   core: ClassifyingSession,
   statement: ClassifiedStatement | undefined,
+  bind: Buffer,
 ): ClassifiedStatement | undefined {
+  const rejected =
+    statement?.kind === 'write' && statement.runsParameter && rejectBoundNotify(statement, readBindValues(bind) ?? [])
+  if (rejected) return rejected
   if (statement?.kind === 'readOnly' && !isStillReadOnly(core, statement)) {
     const [now] = reclassify(core, statement)
     return now?.kind === 'write' && now.text === statement.text && !hasCodedParameters(core, statement)

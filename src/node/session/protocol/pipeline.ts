@@ -235,7 +235,7 @@ class BatchRequest extends Execution {
     for (const hook of core.hooks.onBind) hook(bytes)
     const isFirst = core.state === 'idle' && core.implicit.block === 'none' && !core.implicit.hasPortal
     this.#analyzes(prepared, 'bind')
-    core.names.bind(portal, statementOfPortal(core, prepared))
+    core.names.bind(portal, statementOfPortal(core, prepared, bytes))
     const bindsCommit =
       core.state === 'explicit' &&
       segment.empty &&

@@ -6,8 +6,9 @@
  */
 import { containedLibraries, libraryPattern } from '../../catalog/sql/libraries.ts'
 import { rowOf } from '../../catalog/lookups.ts'
+import { runsGivenSql } from '../parse/dynamic-sql.ts'
 import { queriesOf, readProceduralBody, type FunctionBody } from './function-body.ts'
-import { summarizeSource, type CodeSummary } from './summary.ts'
+import { anyCode, summarizeSource, type CodeSummary } from './summary.ts'
 
 /** A longer body stays opaque. This bounds the agent's memory and the time that parsing blocks it. */
 const sourceBytesMax = 16 * 1024
@@ -56,6 +57,7 @@ export interface UserFunction {
   /** Returns undefined if the function may do more than run the body's queries. */
   readonly body: () => FunctionBody | undefined
   readonly summary: () => CodeSummary
+  readonly runsGivenSql: () => boolean
   /** Returns the rows that a trigger function can return, or undefined if it may return something else, such as NULL. */
   readonly returns: () => 'old' | 'new or old' | undefined
 }
@@ -113,13 +115,16 @@ export function createFunctionIndexer(): (rows: readonly Row[]) => UserFunctions
 
 function functionOf(row: Row): UserFunction {
   let read: { readonly body: FunctionBody | undefined } | undefined
-  let summary: CodeSummary | undefined
+  let summarized: CodeSummary | undefined
+  let runsGiven: boolean | undefined
+  const summary = (): CodeSummary => (summarized ??= readSummary(row))
   return {
     oid: Number(row[0]),
     schema: row[1] ?? '',
     mayDeclare: /declare/i.test(row[4] ?? ''),
     body: () => (read ??= { body: readBody(row) }).body,
     returns: () => readReturns(row),
-    summary: () => (summary ??= readSummary(row)),
+    summary,
+    runsGivenSql: () => (runsGiven ??= summary().names.has(anyCode) && (row[4] == null || runsGivenSql(row[4]))),
   }
 }

@@ -183,7 +183,7 @@ export function createReachFinder({
   hasForeignServers,
 }: ReachCatalog): Pick<
   CatalogFacts,
-  'mayActOutside' | 'mayTakeLocks' | 'maySkipWrites' | 'mayLockWeakly' | 'runsComputedSql'
+  'mayActOutside' | 'mayTakeLocks' | 'maySkipWrites' | 'mayLockWeakly' | 'runsGivenSql'
 > {
   const found: Partial<Record<keyof Reach, boolean>> = {}
   const anyHas = (effect: keyof Reach): boolean =>
@@ -230,6 +230,6 @@ export function createReachFinder({
     mayTakeLocks: reaches('takesLocks'),
     maySkipWrites: reaches('skipsWrites'),
     mayLockWeakly: reaches('locksWeakly'),
-    runsComputedSql: (name) => functions.byName.get(name)?.some((one) => one.summary().names.has(anyCode)) === true,
+    runsGivenSql: (name) => functions.byName.get(name)?.some((one) => one.runsGivenSql()) === true,
   }
 }
