@@ -4,6 +4,8 @@ import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import {
   journaledRows,
+  replay,
+  replicatedStatements,
   replicateTransaction,
   startPair,
   transact,
@@ -113,6 +115,21 @@ test('they also do on a server whose counter is ahead, and they work there', asy
   assert.deepEqual(rows, [{ m: 'bad', self: 'ahead.felt' }])
   await assert.rejects(other.user.query('INSERT INTO ahead.felt (t) VALUES (2)'), { code: '23503' })
   await other.user.query('ROLLBACK')
+})
+
+test('a replay that follows a rolled-back one uses its own files', async () => {
+  await skipOids()
+  const xid = await transact(origin.user, [
+    'CREATE TABLE again (id serial PRIMARY KEY, body text STORAGE EXTERNAL)',
+    'CREATE INDEX ON again (length(body))',
+  ])
+  const statements = await replicatedStatements(origin, xid)
+  const failing = { ...statements[0]!, statement: { ...statements[0]!.statement, text: 'DROP TABLE missing' } }
+  await assert.rejects(replay(origin, [...statements, failing], other, {}), { code: '42P01' })
+  await replicateTransaction(origin, xid, other)
+  await other.agent.query(`INSERT INTO public.again VALUES (1, repeat('a', 9000))`)
+  const { rows } = await other.user.query('SELECT length(body || id) FROM again')
+  assert.deepEqual(rows, [{ length: 9001 }])
 })
 
 test('the objects of extensions get the origin’s OIDs', async () => {

@@ -152,7 +152,10 @@ export const journaledRows = async (node: TestNode, xid: string | null): Promise
 }
 
 /** Returns the transaction's statements in the form in which they are replicated. */
-const replicatedStatements = async (node: TestNode, xid: string | null): Promise<readonly JournaledStatement[]> => {
+export const replicatedStatements = async (
+  node: TestNode,
+  xid: string | null,
+): Promise<readonly JournaledStatement[]> => {
   const { rows } = await node.agent.query<{ entries: string }>(
     `SELECT entries FROM allwrite.statements WHERE xid = ${quoteLiteral(xid ?? '0')}::xid8 ORDER BY part`,
   )
@@ -168,7 +171,7 @@ export const replicateTransaction = async (from: TestNode, xid: string | null, t
   })
 }
 
-const replay = async (
+export const replay = async (
   from: TestNode,
   journaledStatements: readonly JournaledStatement[],
   to: TestNode,

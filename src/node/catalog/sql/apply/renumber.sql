@@ -169,6 +169,10 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET allow_system_table_mo
   SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
 DECLARE moved record; news oid[] := ARRAY(SELECT m.new FROM allwrite.oid_moves(moves) m);
 BEGIN
+  -- An update invalidates only the cache entry of the old OID. After a rollback, the entry of the new OID would remain,
+  -- and the next attempt would use the files of this one.
+  UPDATE pg_class c SET relowner = c.relowner
+   WHERE c.oid = ANY (ARRAY(SELECT m.new FROM allwrite.oid_moves(moves) m WHERE m.catalog = 'pg_class'::regclass));
   FOR moved IN SELECT m.old, m.new, i.type FROM allwrite.oid_moves(moves) m, pg_identify_object(m.catalog, m.new, 0) i
     WHERE m.catalog = 'pg_class'::regclass LOOP
     EXECUTE format('DROP VIEW pg_toast.allwrite_renumbered_%s', moved.old);
