@@ -18,7 +18,7 @@ import { classifyNotify } from './notify.ts'
 import { rejectRemainingNotify, replaceNotifyWithCalls, runsParameter } from './notify-in-code.ts'
 import { parse, replaceBytes, some, tokens } from '../parser/parser.ts'
 import type { ParsedStatement } from '../parser/parser.ts'
-import { reachOf, reachOfCommand } from './code/reach.ts'
+import { keepsSession, reachOf, reachOfCommand } from './code/reach.ts'
 import { schemaTables } from './ddl-tables.ts'
 import { rowAccessOf } from './parse/row-access.ts'
 import { classifyEventTrigger } from './event-triggers.ts'
@@ -316,7 +316,7 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
     createsTemp: createsNames.has(type) || some(piece.node, (node) => node['relpersistence'] === 't'),
     holdCursor: hold,
     ...(runsCode && !opaque ? { provenCode: true as const } : {}),
-    ...(opaque && runsParameter(piece.node, deps.catalogFacts) ? { runsParameter: true as const } : {}),
+    ...(opaque && factsOfCode(piece, deps)),
     ...(effects?.mayDeclare ? { mayDeclare: true as const } : {}),
     ...(effects?.sequences === undefined ? {} : { sequences: effects.sequences }),
     ...(tables === undefined ? {} : { schemaTables: tables }),
@@ -325,6 +325,18 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
     ...sqlLevelPrepare(piece, deps),
     ...(shared === undefined ? {} : { sharedTargets: shared }),
     ...(notice === undefined ? {} : { notice }),
+  }
+}
+
+function factsOfCode(
+  { type, body, node }: ParsedStatement,
+  { catalogFacts, facts }: ClassifyDeps,
+): Pick<WriteStatement, 'runsParameter' | 'keepsSession'> {
+  const isQuery = queryTypes.has(type) && !isTree(body['intoClause'])
+  const query = isQuery ? node : type === 'ExecuteStmt' ? body : undefined
+  return {
+    ...(runsParameter(node, catalogFacts) && { runsParameter: true }),
+    ...(query && !facts.temporaryObjects && keepsSession(query, catalogFacts) && { keepsSession: true }),
   }
 }
 

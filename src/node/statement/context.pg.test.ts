@@ -543,3 +543,32 @@ test('effects outside the database and explicit locks are found through function
     assert.equal(reachOf(sql), 'outside', ddl)
   }
 })
+
+test('opaque code keeps its session unless it can reach a command or function that changes one', async () => {
+  const bodies = {
+    handles: 'update note\n set id = 1; exception when unique_violation then null',
+    sets: 'update note set id = 1; set work_mem = 64',
+    resets: 'if true then /* all */ reset all; end if',
+    listens: 'listen a',
+    computes: 'execute current_query()',
+    calls: 'perform sets()',
+  }
+  await client.query(`begin; create schema kept; set local search_path = kept; create table note (id int);
+    create view telling as select pg_notify('a', '')::text; create view setting as select set_config('a.b', '', false);
+    create table guarded (id int); alter table guarded enable row level security;
+    create policy own on guarded using (set_config('a.b', '', false) = '')`)
+  for (const [name, body] of Object.entries(bodies))
+    await client.query(`create function ${name}() returns void language plpgsql as $$ begin ${body}; end $$`)
+  const catalogFacts = await loadContext()
+  await client.query('rollback')
+  const classifier = createStatementClassifier({ rules: statementRules, catalogFacts, cacheBytesMax: 1 << 20 })
+  const keeps = (sql: string): boolean => {
+    const [statement] = classifier.classify(sql).statements
+    return statement?.kind === 'write' && statement.opaque && statement.keepsSession === true
+  }
+  const keeping = `select handles(); table telling; execute work (1)`.split(';')
+  const changing = `select sets(); select resets(); select listens(); select computes(); select calls(); table setting;
+    table kept.guarded; select setseed(0); select set_config('a.b', '', true); select pg_advisory_lock(id) from note;
+    select handles() into temp made; execute work (sets()); do 'begin null; end'`.split(';')
+  assert.deepEqual([...keeping, ...changing].filter(keeps), keeping)
+})

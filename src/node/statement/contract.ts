@@ -66,6 +66,8 @@ export interface CatalogFacts {
   mayTakeLocks(name: string): boolean
   maySkipWrites(name: string): boolean
   mayLockWeakly?(name: string): boolean
+  /** Returns true if using a function or relation of this name may leave state in the session. */
+  mayChangeSession?(name: string): boolean
   /** Returns true if a function or procedure of this name may itself run one of its arguments as a command. */
   runsGivenSql?(name: string): boolean
   /**
@@ -430,6 +432,8 @@ export interface WriteStatement extends Common, Reach {
   readonly rowAccess?: RowAccess
   /** See {@link ReadOnlyStatement.asksSettings}. */
   readonly asksSettings?: true
+  /** The code of this opaque query leaves no state in the session. For EXECUTE, that covers only the arguments. */
+  readonly keepsSession?: true
   /** A parameter is an argument of a function that may run it as a command. */
   readonly runsParameter?: true
   /** The statement is DECLARE … WITH HOLD. Its query runs when the transaction commits. */

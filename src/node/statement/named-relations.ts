@@ -10,6 +10,7 @@ import type { TableRows, RelationFilter } from '../catalog/table-query-cache.ts'
 
 /** Matches a call of nextval() in a stored expression. */
 const nextval = ':funcid 1574 '
+const setConfig = ':funcid 2078 '
 
 const columnOf = (relation: string, number: string): string =>
   rowsOf('pg_attribute', 'attrelid', `${relation} AND attnum = ${number}`)
@@ -64,11 +65,14 @@ const rulesSql = `
   SELECT pg_catalog.json_build_object(
     'functions', coalesce(pg_catalog.array_agg(DISTINCT d.refobjid::int8) FILTER (WHERE d.refclassid = 'pg_catalog.pg_proc'::pg_catalog.regclass), '{}'),
     'relations', coalesce(pg_catalog.array_agg(DISTINCT d.refobjid::int8) FILTER (WHERE d.refclassid = 'pg_catalog.pg_class'::pg_catalog.regclass), '{}'),
-    'takesLocks', coalesce(bool_or(x.locks), false))::text
-  FROM (SELECT 'pg_catalog.pg_rewrite'::pg_catalog.regclass::oid, w.oid, pg_catalog.strpos(w.ev_action::text, ':hasForUpdate true') > 0
+    'takesLocks', coalesce(bool_or(x.locks), false), 'setsConfig', coalesce(bool_or(x.sets), false))::text
+  FROM (SELECT 'pg_catalog.pg_rewrite'::pg_catalog.regclass::oid, w.oid, pg_catalog.strpos(w.ev_action::text, ':hasForUpdate true') > 0,
+               pg_catalog.strpos(w.ev_action::text, '${setConfig}') > 0
           FROM pg_catalog.pg_rewrite w WHERE w.ev_class = c.oid AND c.relkind <> 'm'
-        UNION ALL SELECT 'pg_catalog.pg_policy'::pg_catalog.regclass, l.oid, false FROM pg_catalog.pg_policy l WHERE l.polrelid = c.oid
-        OFFSET 0) x (class, oid, locks), ${dependencies('x.class', 'x.oid')} d`
+        UNION ALL SELECT 'pg_catalog.pg_policy'::pg_catalog.regclass, l.oid, false,
+               pg_catalog.strpos(pg_catalog.concat(l.polqual, l.polwithcheck), '${setConfig}') > 0
+          FROM pg_catalog.pg_policy l WHERE l.polrelid = c.oid
+        OFFSET 0) x (class, oid, locks, sets), ${dependencies('x.class', 'x.oid')} d`
 
 /**
  * Returns a query with these columns for each relation: OID, schema, name, whether it is plain to read, whether it is
@@ -186,15 +190,16 @@ export interface NamedRelation {
   readonly isSequence: boolean
   /** Its row triggers that fire before an UPDATE or DELETE. */
   readonly beforeTriggers: readonly (readonly [routine: number, isOnDelete: boolean])[]
-  /** The OIDs of the objects that its rules and policies use, and whether a rule has a locking clause. */
+  /** The OIDs of the objects that its rules and policies use, and whether one has a locking clause or calls set_config(). */
   readonly rules: {
     readonly functions: readonly number[]
     readonly relations: readonly number[]
     readonly takesLocks: boolean
+    readonly setsConfig: boolean
   }
 }
 
-const noRules: NamedRelation['rules'] = { functions: [], relations: [], takesLocks: false }
+const noRules: NamedRelation['rules'] = { functions: [], relations: [], takesLocks: false, setsConfig: false }
 
 const relationOf = ([
   oid,

@@ -11,6 +11,7 @@ import { frame } from './messages.ts'
 /**
  * How a statement may change its session. The pool then reads the state before it releases the backend.
  * - `code`: it calls code that the agent cannot analyze.
+ * - `confined`: it calls code that names nothing which could change the session. If the node fails first, the pool relies on that.
  * - `incidental`: it calls none, but the server may run some for it, such as an event trigger.
  * - `cursor`: it moves or closes a cursor.
  * - `locks`: it changes nothing but session-level advisory locks.
@@ -18,6 +19,7 @@ import { frame } from './messages.ts'
  */
 export type SessionChange =
   | 'code'
+  | 'confined'
   | 'incidental'
   | 'cursor'
   | 'locks'

@@ -7,7 +7,7 @@
  *
  * @module
  */
-import type { ClassifiedStatement } from '../../statement/contract.ts'
+import type { ClassifiedStatement, WriteStatement } from '../../statement/contract.ts'
 
 /** The maximum number of names of each kind. Beyond it, an old name is forgotten and treated as opaque code. */
 const namesMax = 10_000
@@ -69,6 +69,8 @@ export interface UnnamedStatement {
 export class StatementNames {
   readonly #statements = new NameMap<ClassifiedStatement>()
   readonly #overlay = new NameMap<ClassifiedStatement>()
+  /** The last PREPARE command of each name. */
+  readonly #commands = new NameMap<WriteStatement>()
   readonly #portals = new NameMap<ClassifiedStatement>()
   /** Whether the last Parse of each statement has declared parameter types. */
   readonly #declaresTypes = new NameMap<boolean>()
@@ -137,6 +139,16 @@ export class StatementNames {
     this.#statements.delete(name)
     this.#statements.set(name, statement)
     trim(this.#statements, mayBeOpaque)
+  }
+
+  /** Records a PREPARE command that has succeeded. */
+  prepared(name: string, command: WriteStatement): void {
+    trim(this.#commands.set(name, command))
+  }
+
+  /** Returns the PREPARE command whose statement an EXECUTE of this name runs, if it is known. */
+  commandOf(name: string): WriteStatement | undefined {
+    return this.statement(name) ? undefined : this.#commands.get(name)
   }
 
   /** Forgets a statement that the client has closed, or is replacing. */

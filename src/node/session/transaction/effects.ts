@@ -17,6 +17,7 @@ import { isPoolQuery } from '../../statement/read-only-proof.ts'
 import { isJournaled, setsIsolation, type Changes, type Plan } from '../../statement/plan.ts'
 import { hasCodedParameters, isStillReadOnly } from '../protocol/bound-statement.ts'
 import { reclassify } from '../protocol/decode-sql.ts'
+import { reportCode } from '../protocol/confined-code.ts'
 import { recordLock } from './session-locks.ts'
 import { recordAllocation } from './proven-code.ts'
 
@@ -46,7 +47,8 @@ export function recordEffects(core: Core, plan: Plan): void {
   if (statement?.kind === 'rollback_to') core.work.hasQueried = false
   else if (statement?.kind === 'readOnly' || statement?.kind === 'write')
     core.work.hasQueried ||= queryCommands.has(statement.tag)
-  if (changes?.outlasts !== undefined) core.reportSessionChange(changes.outlasts)
+  if (changes?.outlasts === 'code') reportCode(core, statement, 'code')
+  else if (changes?.outlasts !== undefined) core.reportSessionChange(changes.outlasts)
   if (changes?.outlasts === 'incidental') core.work.plainDdlCount += 1
   else if (plan.kind !== 'begin' && plan.kind !== 'end') core.work.plainDdlCount = Number.NaN
   const deallocates = statement?.kind === 'write' ? statement.deallocate?.name : undefined
@@ -101,7 +103,7 @@ export function recordPlanningEffects(core: Core, statement: ClassifiedStatement
   // The cached catalog does not show the code that the transaction's own DDL has added.
   if (core.work.ddl && (statement?.kind === 'readOnly' || (statement?.kind === 'write' && !statement.ddl)))
     core.work.plainDdlCount = Number.NaN
-  if (mayRunCodeWhenPlanned(core, statement)) core.reportSessionChange('incidental')
+  if (mayRunCodeWhenPlanned(core, statement)) reportCode(core, statement, 'incidental')
 }
 
 function mayRunCodeWhenPlanned(core: Core, statement: ClassifiedStatement | undefined): boolean {
@@ -115,6 +117,7 @@ function mayRunCodeWhenPlanned(core: Core, statement: ClassifiedStatement | unde
 export function recordSuccess(core: Core, plan: Plan): void {
   const { changes, readOnlyEffect, statement } = plan
   if (changes) forgetStatements(core, changes, true)
+  if (statement?.kind === 'write' && statement.prepare) core.names.prepared(statement.prepare.name, statement)
   if (readOnlyEffect?.kind === 'set') core.readOnlySetting.set(readOnlyEffect.value, readOnlyEffect.local)
   if (plan.kind === 'savepoint') recordSavepoint(core, plan.statement)
   else if (statement?.kind === 'setting' && statement.scope === 'transaction' && statement.modes)
@@ -161,7 +164,7 @@ function recordCode(core: Core, statement: WriteStatement | ReadOnlyStatement): 
   if (statement.kind === 'write') recordWrite(core, statement, current.length === 0)
   for (const classified of current) {
     if (classified.kind === 'readOnly') continue
-    if (classified.kind !== 'write' || classified.opaque) core.reportSessionChange('code')
+    if (classified.kind !== 'write' || classified.opaque) reportCode(core, classified, 'code')
     if (classified.kind === 'write') recordWrite(core, classified, true)
     else core.work.mayHaveUndecodedWrites = core.work.mayLock = true
   }

@@ -4,11 +4,11 @@
  *
  * @module
  */
-import { containedLibraries, libraryPattern } from '../../catalog/sql/libraries.ts'
+import { containedLibraries, libraryPattern, statelessLibraries } from '../../catalog/sql/libraries.ts'
 import { rowOf } from '../../catalog/lookups.ts'
 import { runsGivenSql } from '../parse/dynamic-sql.ts'
 import { queriesOf, readProceduralBody, type FunctionBody } from './function-body.ts'
-import { anyCode, summarizeSource, type CodeSummary } from './summary.ts'
+import { anyCode, changesSession, sessionName, summarizeSource, type CodeSummary } from './summary.ts'
 
 /** A longer body stays opaque. This bounds the agent's memory and the time that parsing blocks it. */
 const sourceBytesMax = 16 * 1024
@@ -33,7 +33,8 @@ export const definitionsSql = `
          FROM pg_catalog.regexp_matches(t.tree, ':(?:funcid|aggfnoid|winfnoid) (\\d+)', 'g') m, ${rowOf('pg_proc', 'm[1]::oid')} g),
       ' FROM ' || (SELECT pg_catalog.string_agg(DISTINCT pg_catalog.format('%s.%I', c.relnamespace::pg_catalog.regnamespace, c.relname), ', ')
          FROM pg_catalog.regexp_matches(t.tree, ':relid (\\d+)', 'g') m, ${rowOf('pg_class', 'm[1]::oid')} c)) END AS stored,
-    r.reach, (t.tree ~ ':hasForUpdate true')::text AS locks
+    r.reach, (t.tree ~ ':hasForUpdate true')::text AS locks,
+    (l.lanname NOT IN ('sql', 'plpgsql', 'internal') AND coalesce(p.probin, '') !~ '${libraryPattern(statelessLibraries)}')::text AS stateful
   FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace JOIN pg_catalog.pg_language l ON l.oid = p.prolang,
     LATERAL (SELECT pg_catalog.concat(p.proargdefaults::text, p.prosqlbody::text) AS tree OFFSET 0) t,
     LATERAL (SELECT CASE WHEN p.prokind = 'f' AND l.lanname IN ('sql', 'plpgsql') AND n.nspname !~ '^(pg_|allwrite$)' THEN
@@ -58,6 +59,8 @@ export interface UserFunction {
   readonly body: () => FunctionBody | undefined
   readonly summary: () => CodeSummary
   readonly runsGivenSql: () => boolean
+  /** Returns true if the function itself may leave state in its session. */
+  readonly changesSession: () => boolean
   /** Returns the rows that a trigger function can return, or undefined if it may return something else, such as NULL. */
   readonly returns: () => 'old' | 'new or old' | undefined
 }
@@ -117,6 +120,7 @@ function functionOf(row: Row): UserFunction {
   let read: { readonly body: FunctionBody | undefined } | undefined
   let summarized: CodeSummary | undefined
   let runsGiven: boolean | undefined
+  let changes: boolean | undefined
   const summary = (): CodeSummary => (summarized ??= readSummary(row))
   return {
     oid: Number(row[0]),
@@ -125,6 +129,8 @@ function functionOf(row: Row): UserFunction {
     body: () => (read ??= { body: readBody(row) }).body,
     returns: () => readReturns(row),
     summary,
+    changesSession: () =>
+      (changes ??= row[9] === 'true' || sessionName.test(row[2] ?? '') || changesSession(summary(), row[4] ?? '')),
     runsGivenSql: () => (runsGiven ??= summary().names.has(anyCode) && (row[4] == null || runsGivenSql(row[4]))),
   }
 }

@@ -16,6 +16,7 @@ import type { NamedRelation } from '../named-relations.ts'
 import type { UserFunction, UserFunctions } from './functions.ts'
 import {
   anyCode,
+  changesSession,
   conditionalUpsert,
   implicitCode,
   lockingCode,
@@ -123,7 +124,14 @@ export function reachOf(statement: Tree, facts: CatalogFacts, runsCode: boolean,
   }
 }
 
-/** The same for a command that evaluates only its own expressions, such as a new default or CHECK. */
+/** Returns true if neither a query nor the code that it may reach can leave state in a session without temporary objects. */
+export function keepsSession(query: Tree, facts: CatalogFacts): boolean {
+  const own = summarizeStatement(query, facts)
+  if (own.names.size > namesMax || changesSession(own)) return false
+  return [...own.names, implicitCode].every((name) => facts.mayChangeSession?.(name) === false)
+}
+
+/** The same as {@link reachOf} for a command that evaluates only its own expressions, such as a new default or CHECK. */
 export function reachOfCommand(statement: Tree, facts: CatalogFacts): Reach {
   const callsOutside = (node: Tree): boolean =>
     names(node['funcname'])
@@ -183,7 +191,7 @@ export function createReachFinder({
   hasForeignServers,
 }: ReachCatalog): Pick<
   CatalogFacts,
-  'mayActOutside' | 'mayTakeLocks' | 'maySkipWrites' | 'mayLockWeakly' | 'runsGivenSql'
+  'mayActOutside' | 'mayTakeLocks' | 'maySkipWrites' | 'mayLockWeakly' | 'mayChangeSession' | 'runsGivenSql'
 > {
   const found: Partial<Record<keyof Reach, boolean>> = {}
   const anyHas = (effect: keyof Reach): boolean =>
@@ -215,21 +223,26 @@ export function createReachFinder({
     const summary = object.summary()
     return summary[effect] || (effect === 'actsOutside' && summary.names.has(anyCode) && anyHas(effect))
   }
-  const reaches = (effect: keyof Reach) => (name: string) => {
-    if (name === anyCode) return anyHas(effect)
+  const reachesAny = (name: string, isWanted: (object: UserFunction | NamedRelation) => boolean): boolean => {
     const reached = new Set(objectsOf(name))
     // The iteration also visits the objects that it adds, each of them once.
     for (const object of reached) {
-      if (has(object, effect)) return true
+      if (isWanted(object)) return true
       for (const used of usedBy(object)) reached.add(used)
     }
     return false
   }
+  const reaches = (effect: keyof Reach) => (name: string) =>
+    name === anyCode ? anyHas(effect) : reachesAny(name, (object) => has(object, effect))
   return {
     mayActOutside: reaches('actsOutside'),
     mayTakeLocks: reaches('takesLocks'),
     maySkipWrites: reaches('skipsWrites'),
     mayLockWeakly: reaches('locksWeakly'),
+    mayChangeSession: (name) =>
+      reachesAny(name, (object) =>
+        'summary' in object ? object.changesSession() : object.isForeign || object.rules.setsConfig,
+      ),
     runsGivenSql: (name) => functions.byName.get(name)?.some((one) => one.runsGivenSql()) === true,
   }
 }

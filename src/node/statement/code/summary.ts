@@ -32,6 +32,19 @@ const weakLock = /\bin\s+(?:row\s+(?:share|exclusive)|share\s+update\s+exclusive
 export const lockingCode =
   /\bfor\s+(?:no\s+key\s+update|update|key\s+share|share)\b|\block\s+(?:table\b|\S+\s*(?:[;,']|in\b|nowait\b))|\bset\s+(\w+)\s*=\s*\1\s*(?:[;']|where\b|returning\b|$)/i
 
+/** The commands and functions that can leave something in a session. */
+export const sessionName =
+  /^(?:(?:un)?listen|prepare|deallocate|discard|load|hold|create|temp(?:orary)?|pg_temp|pg_settings|set_config|setseed|set_limit|isn_weak|pg_(?:try_)?advisory_(?:un)?lock(?:_shared|_all)?|dblink.*|pg_replication_origin_.*|pg_create_.*_slot)$/
+/** SET or RESET at the start of a statement, or after a comment. */
+const settingCommand = /(?:^|;|>>|\*\/|--.*\n|\b(?:begin|then|else|loop))\s*(?:re)?set\b/i
+
+/** Returns true if code may leave state in its session. @param source its text, unless it is one query */
+export const changesSession = ({ names, actsOutside }: CodeSummary, source = ''): boolean =>
+  actsOutside ||
+  names.has(anyCode) ||
+  names.values().some((name) => sessionName.test(name)) ||
+  settingCommand.test(source)
+
 /** Summarizes the source of a function or DO block in any language. Literals count too, because they may be run. */
 export function summarizeSource(source: string): CodeSummary {
   // A dollar sign may be part of a name, or end the tag of a quote.

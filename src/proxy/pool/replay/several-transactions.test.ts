@@ -30,6 +30,8 @@ async function begin(fatal: string, when: 'before it' | 'after its commit' = 'be
         return 'hang'
       }
       if (text === 'CALL code()') return Buffer.concat([reportMessage({ change: 'code' }), commandComplete('CALL')])
+      if (text === 'CALL confined()')
+        return Buffer.concat([reportMessage({ change: 'confined' }), commandComplete('CALL')])
       if (text === 'SLOW') return errorResponse({ severity: 'ERROR', sqlState: '57014', message: 'cancelled' })
       const dies = text === fatal && !hasDied
       hasDied ||= dies
@@ -77,8 +79,9 @@ for (const fatal of ['INSERT second', 'COMMIT']) {
 for (const [earlier, code] of [
   [['CALL code()', 'COMMIT AND CHAIN'], '57P01'],
   [['COMMIT AND CHAIN', 'CALL code()'], '40001'],
+  [['CALL confined()', 'COMMIT AND CHAIN'], '40001'],
 ] as const) {
-  test(`a failover ends a chain's session only if its code has committed: ${earlier.join('; ')}`, async () => {
+  test(`a failover ends a chain's session only if code that may change it has committed: ${earlier.join('; ')}`, async () => {
     for (const fatal of ['INSERT second', 'COMMIT']) {
       await using bench = await begin(fatal)
       for (const sql of ['BEGIN', ...earlier]) await bench.client.query(sql)

@@ -156,7 +156,7 @@ export async function refreshSessionState(server: ServerConnection, session: Ref
   const named = [...changes].flatMap((what) => (what.startsWith('setting ') ? [what.slice('setting '.length)] : []))
   for (const name of [...named, ...server.backend.initial.keys()]) if (name.includes('.')) state.customNames.add(name)
   state.seeded ||= named.includes('seed')
-  const mayDefine = ['code', 'incidental', 'prepare', 'cursor'].some((what) => changes.has(what))
+  const mayDefine = ['code', 'confined', 'incidental', 'prepare', 'cursor'].some((what) => changes.has(what))
   const sent = mayDefine && server.reportsTraces ? [...session.texts] : undefined
   const texts = sent ?? session.texts
   if (sent && changes.has('code'))

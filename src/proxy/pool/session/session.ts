@@ -197,7 +197,7 @@ export class PooledSession implements Borrower {
   get mayHaveChangedState(): boolean {
     const isUnknown = (what: Change): boolean =>
       what === 'incidental' ? this.poolKey.codeChangesSessions : !(isReportedChange(what) && this.carried.isKnown)
-    return this.transaction.changes.values().some(isUnknown)
+    return this.transaction.changes.values().some((what) => what !== 'confined' && isUnknown(what))
   }
 
   /** True if the session is waiting for a client request outside a transaction. */
