@@ -29,6 +29,8 @@ export class UsedSequenceValues {
   readonly #written = new Map<string, IntegerRanges>()
 
   addLease({ sequence, increment, last }: Lease): void {
+    // The cluster's own counters have no relation that the script could advance.
+    if (sequence.startsWith('allwrite.')) return
     if ((last - (this.#leased.get(sequence) ?? last)) * increment >= 0n) this.#leased.set(sequence, last)
   }
 

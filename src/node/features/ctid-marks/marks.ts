@@ -9,8 +9,10 @@ import { upcallSqlState, type ServingHooks, type ServingHost, type SessionUpcall
 /** The start of a genuine upcall's context. Any user can raise a notice with any SQLSTATE, but the server sets the context. */
 const genuineContext = 'PL/pgSQL function allwrite.await_mark('
 
-const takeSql = `INSERT INTO allwrite.lock_beat AS b VALUES (0, 1) ON CONFLICT (node) DO UPDATE SET beats = b.beats + 1
-  RETURNING (beats - 1)::text AS mark`
+/** The counter is a sequence without a relation. Users cannot create one of this name. */
+const takeSql = `INSERT INTO allwrite.sequence AS q (name, next, increment, user_min, user_max, cycle, block)
+  VALUES ('allwrite.ctid_mark', 1, 1, 0, 2147483647, false, 1) ON CONFLICT (name) DO UPDATE SET next = q.next + 1
+  RETURNING (next - 1)::text AS mark`
 
 export const serveMarks = ({ query, internal, log, signal, name }: ServingHost): ServingHooks => {
   let taking: Promise<void> | undefined

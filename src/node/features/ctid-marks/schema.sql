@@ -43,11 +43,10 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.publish_mark() FROM PUBLIC;
 
--- Returns how many marks the database's servers have taken. Release 0.5.0 must be able to apply the counter, so it is
--- the row of node 0 in an existing table of counters.
+-- Returns how many marks the database's servers have taken.
 CREATE OR REPLACE FUNCTION allwrite.taken_marks() RETURNS bigint
 LANGUAGE plpgsql STABLE PARALLEL SAFE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-AS $$ BEGIN RETURN coalesce((SELECT b.beats FROM allwrite.lock_beat b WHERE b.node = 0), 0); END $$;
+AS $$ BEGIN RETURN coalesce((SELECT q.next FROM allwrite.sequence q WHERE q.name = 'allwrite.ctid_mark'), 0); END $$;
 
 -- The setting is undefined on a server whose agent cannot take a mark, as after a downgrade.
 -- postgres_fdw passes a ctid back within the transaction that has read it, and cannot keep a mark.
