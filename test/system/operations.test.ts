@@ -79,7 +79,7 @@ slowTest('a tid column of an earlier release can be read and converted, but gets
     `alter function allwrite.unreadable_column rename to suspended;
      create function allwrite.unreadable_column(oid[]) returns text return null`,
   )
-  await bench.setUp('create table stored (id int primary key, place tid)')
+  await bench.setUp('create domain spot as tid', 'create table stored (id int primary key, place tid, spots spot[])')
   await changeSilently(
     bench.cluster(),
     1,
@@ -88,7 +88,8 @@ slowTest('a tid column of an earlier release can be read and converted, but gets
   )
   await bench.setUp('insert into stored values (1, null)')
   const [here, there] = [await bench.on(1), await bench.on(2)]
-  assert.equal(await outcomeOf(here.query('update stored set place = ctid')), '0A000')
+  for (const assignment of ['place = ctid', 'spots = array[ctid]'])
+    assert.equal(await outcomeOf(here.query(`update stored set ${assignment}`)), '0A000')
   const [{ ctid }] = (await here.query('select ctid, place from stored')).rows
   assert.equal(await outcomeOf(there.query('delete from stored where ctid = $1', [ctid])), '55000')
   await bench.setUp('alter table stored alter place type text', 'update stored set place = ctid')

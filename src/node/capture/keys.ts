@@ -147,6 +147,8 @@ export interface RecordKeys {
   storedNames(names: StoredNames, action: 'stores' | 'removes'): void
   /** Returns whether the committed schema has a column of this type, with a type such as `regclass` inside. */
   containsNames(type: number): boolean
+  /** Returns whether the committed schema has a column of this type, with `tid` inside. */
+  containsTid(type: number): boolean
   /** Returns the packed keys. Call it once, last. */
   pack(): Uint8Array
 }
@@ -186,8 +188,10 @@ export interface KeyDescription {
 export const createKeyExtractor = (catalog: RelationCatalog, database: DatabaseId = firstDatabase): KeyExtractor => {
   const plans = createPlans(catalog, database)
   let namingTypes: ReadonlySet<number> | undefined
+  let tidTypes: ReadonlySet<number> | undefined
   const own: Own = {
     namingTypes: () => (namingTypes ??= new Set(catalog.relations.flatMap((relation) => relation.namingTypes))),
+    tidTypes: () => (tidTypes ??= new Set(catalog.relations.flatMap((relation) => relation.tidTypes))),
     database,
     plans,
     schema: schemaHash(database),
@@ -218,6 +222,7 @@ interface Own {
   readonly database: DatabaseId
   readonly plans: Plans
   readonly namingTypes: () => ReadonlySet<number>
+  readonly tidTypes: () => ReadonlySet<number>
   readonly schema: HashWords
   /**
    * Represents all rows of all user tables. Their writers hold its key, and so do SERIALIZABLE readers. DDL whose rows cannot be
@@ -392,6 +397,10 @@ class CollectedKeys implements RecordKeys {
 
   containsNames(type: number): boolean {
     return this.#own.namingTypes().has(type)
+  }
+
+  containsTid(type: number): boolean {
+    return this.#own.tidTypes().has(type)
   }
 
   pack(): Uint8Array {

@@ -69,6 +69,7 @@ const build = async (transaction: StreamedTransaction, onChunk?: (parsed: number
   const keys: RecordKeys = {
     storedNames: () => undefined,
     containsNames: () => false,
+    containsTid: () => false,
     row: (relation, change) => void seen.push(`${change.kind} ${relation.name}`),
     load: () => false,
     truncate: (relation) => void seen.push(`truncate ${relation.name}`),

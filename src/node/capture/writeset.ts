@@ -348,11 +348,12 @@ class Translator implements FrameReader {
 
   /** Adds the objects that a row names. */
   #identifiers(local: number, relation: Relation, change: RowChange, at: number): void {
+    const { keys } = this.#options
     const columns = (this.#identifierColumns[local] ??= identifierColumns(
       relation,
-      (type) => this.#hasNewNamingTypes || this.#options.keys.containsNames(type),
+      (type) => this.#hasNewNamingTypes || keys.containsNames(type) || keys.containsTid(type),
     ))
-    if (change.new !== undefined) rejectLocalValues(relation, columns, change.new)
+    if (change.new !== undefined) rejectLocalValues(relation, columns, change.new, (type) => keys.containsTid(type))
     for (const column of columns)
       for (const row of [change.old, change.new]) {
         if (this.#examinedLength > examinedLengthMax) return

@@ -12,7 +12,7 @@ export const identifierTypes: readonly number[] = [24, 2202, 2203, 2204, 2205, 2
 export const namingTypes: readonly number[] = [...identifierTypes, 1033]
 const arrayTypes: readonly number[] = [1008, 2207, 2208, 2209, 2210, 2211, 3735, 3770, 4090, 4097, 4192, 1034]
 /** The OIDs of tid and tid[]. Only release 0.5.0 could create a column of these types. */
-const tidTypes: readonly number[] = [27, 1010]
+export const tidTypes: readonly number[] = [27, 1010]
 const builtInTypes: ReadonlySet<number> = new Set([...namingTypes, ...arrayTypes, ...tidTypes])
 
 /** Types from this OID on are not predefined. They include the row types of system views. */
@@ -33,6 +33,7 @@ const temporarySchema = /(?:^|[{([,"])pg_(?:toast_)?temp_\d+\b/
 
 /**
  * @param columnIndexes the result of {@link identifierColumns}
+ * @param containsTid decides for a type that is not predefined
  * @throws AllwriteError unsupported if the row names a temporary object, which other nodes could not look up, or stores a
  * ctid, which would find another row there
  */
@@ -40,10 +41,12 @@ export const rejectLocalValues = (
   relation: Relation,
   columnIndexes: readonly number[],
   row: readonly Value[],
+  containsTid: (type: number) => boolean,
 ): void => {
   for (const columnIndex of columnIndexes) {
     const value = Buffer.from(row[columnIndex] ?? []).toString('utf8')
-    const isTid = value !== '' && tidTypes.includes(relation.columns[columnIndex]?.typeOid ?? 0)
+    const type = relation.columns[columnIndex]?.typeOid ?? 0
+    const isTid = value !== '' && (tidTypes.includes(type) || containsTid(type))
     if (!isTid && !temporarySchema.test(value)) continue
     const column = `${relation.schema}.${relation.name}.${relation.columns[columnIndex]?.name}`
     if (isTid)

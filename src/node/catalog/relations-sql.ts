@@ -7,7 +7,7 @@
  * @module
  */
 import { containedTypes, rowOf, rowsOf } from './lookups.ts'
-import { firstDerivedType, namingTypes } from './object-identifiers.ts'
+import { firstDerivedType, namingTypes, tidTypes } from './object-identifiers.ts'
 
 /** Uses a subquery, because a join would read all of the roughly one thousand collations. */
 const isDeterministic = (collation: string): string =>
@@ -35,15 +35,16 @@ const columnsSql = `
   from pg_catalog.pg_attribute a, ${rowOf('pg_type', 'pg_catalog.pg_basetype(a.atttypid)')} t, ${rowOf('pg_namespace', 't.typnamespace')} tn
   where a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped`
 
-const namingTypesSql = `
+const typesContaining = (types: readonly number[]): string => `
   select json_agg(a.atttypid::int8) from pg_catalog.pg_attribute a
   where a.attrelid = r.oid and case when a.atttypid >= ${firstDerivedType}
-    then ${containedTypes('array[a.atttypid]')} && '{${namingTypes.join()}}' end`
+    then ${containedTypes('array[a.atttypid]')} && '{${types.join()}}' end`
 
 const tablesSql = `
   select coalesce(json_agg(json_build_object(
     'oid', r.oid::int8, 'schema', r.nspname, 'name', r.relname, 'rootSchema', ${schemaOf('root')}, 'rootName', root.relname,
-    'partitioned', r.relkind = 'p', 'indexed', r.relhasindex, 'identity', r.relreplident, 'namingTypes', (${namingTypesSql}),
+    'partitioned', r.relkind = 'p', 'indexed', r.relhasindex, 'identity', r.relreplident,
+    'namingTypes', (${typesContaining(namingTypes)}), 'tidTypes', (${typesContaining(tidTypes)}),
     'inherits', not r.relispartition and exists (select from pg_catalog.pg_inherits h where h.inhrelid = r.oid), 'columns', (${columnsSql}))
     order by r.nspname, r.relname), '[]')
   from relation r, ${rootOf('r.oid')} root`

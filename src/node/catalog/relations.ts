@@ -81,6 +81,8 @@ export interface Relation extends QualifiedName {
   readonly columns: readonly CatalogColumn[]
   /** This node's OIDs of the column types that have a type such as `regclass` inside. */
   readonly namingTypes: readonly number[]
+  /** The same for `tid`. */
+  readonly tidTypes: readonly number[]
   /** Names of stored generated columns. */
   readonly generated: ReadonlySet<string>
   readonly indexes: readonly UniqueIndex[]
@@ -158,6 +160,7 @@ interface RawRelation extends QualifiedName {
   readonly inherits: boolean
   readonly columns: readonly RawColumn[]
   readonly namingTypes?: readonly number[] | null
+  readonly tidTypes?: readonly number[] | null
 }
 
 interface RawColumn {
@@ -349,6 +352,7 @@ const relationOf = ({ raw, columns, indexes, foreignKeys }: KnownTable, known: K
   applyKey: applyKey(raw, indexes),
   columns: [...columns.values()],
   namingTypes: raw.namingTypes ?? [],
+  tidTypes: raw.tidTypes ?? [],
   generated: new Set(raw.columns.flatMap(({ name, generated }) => (generated === 's' ? name : []))),
   indexes: indexes.map((index) => known.indexes.get(index.oid)!.index!),
   foreignKeys: distinctForeignKeys(foreignKeys, known),

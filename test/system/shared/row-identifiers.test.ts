@@ -164,6 +164,21 @@ test('a permanent table stores a ctid only as text, which another node then reje
   await assert.rejects(there(join), { code: '55000' })
 })
 
+slowTest('a permanent definition cannot contain a ctid, which would find another row on other nodes', async () => {
+  await bench.setUp('create table shown as select 1 as n')
+  const ask = askOn(await bench.on(1))
+  const [place] = await ask('select ctid from shown')
+  for (const definition of [
+    `view picked as select n from shown where ctid = '${place}'`,
+    `view picked as select n from shown where ctid = any ('{"${place}"}')`,
+    `view picked as select n from shown where ctid < '(9,0)'`,
+    `function picked() returns int return (select n from shown where ctid = '${place}')`,
+    `policy picked on shown using (ctid = '${place}')`,
+  ])
+    await assert.rejects(ask(`create ${definition}`), { code: '0A000', message: /tid constant/ }, definition)
+  await ask(`create view picked as select ctid as at, null::tid as other, '(0,1)'::point from shown`)
+})
+
 slowTest(
   'the nodes use distant transaction IDs, so that an xmin from one matches no row version on another',
   async () => {

@@ -4,7 +4,7 @@
  */
 
 DROP FUNCTION IF EXISTS
-  allwrite.settle_changed(), allwrite.temporary_code(), allwrite.reject_page_write(),
+  allwrite.settle_changed(), allwrite.temporary_code(), allwrite.reject_page_write(), allwrite.stores_clock_constant(),
   allwrite.tables_with_writing_checks(), allwrite.may_write(oid), allwrite.warn_of_local_rebuild(oid[]),
   allwrite.note_missing(), allwrite.has_own_default(oid), allwrite.moments(), allwrite.moments(oid[], boolean),
   allwrite.journal_moments(text[]), allwrite.quotes_moment(text), allwrite.nondeterministic(text),

@@ -49,8 +49,8 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.journal_defaults(text, text, oid[], name[], jsonb) FROM PUBLIC;
 
--- Returns whether the running command has stored a date or time constant in an expression other than a default.
-CREATE OR REPLACE FUNCTION allwrite.stores_clock_constant() RETURNS boolean
+-- Returns whether the running command has stored a constant of these types in an expression other than a default.
+CREATE OR REPLACE FUNCTION allwrite.stores_constant(types oid[]) RETURNS boolean
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
   SELECT EXISTS (
     SELECT FROM (SELECT allwrite.last_checkpoint() AS since OFFSET 0) s, (
@@ -62,6 +62,6 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
       UNION ALL SELECT conbin, xmin, cmin FROM pg_constraint UNION ALL SELECT tgqual, xmin, cmin FROM pg_trigger
       UNION ALL SELECT partexprs, xmin, cmin FROM pg_partitioned_table UNION ALL SELECT prqual, xmin, cmin FROM pg_publication_rel
       UNION ALL SELECT stxexprs, xmin, cmin FROM pg_statistic_ext) x
-     WHERE CASE WHEN allwrite.written_after(x.xmin, x.cmin, s.since) THEN allwrite.has_clock_constant(x.tree::text) END)
+     WHERE CASE WHEN allwrite.written_after(x.xmin, x.cmin, s.since) THEN allwrite.constant_types(x.tree::text) && types END)
 $$;
-REVOKE ALL ON FUNCTION allwrite.stores_clock_constant() FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.stores_constant(oid[]) FROM PUBLIC;

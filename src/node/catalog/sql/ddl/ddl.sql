@@ -361,9 +361,15 @@ BEGIN
   END IF;
 
   -- PostgreSQL turns 'now' into a constant when it parses a command, so each node would store a different one. Only defaults and partition bounds can be copied.
-  IF tag <> 'CREATE MATERIALIZED VIEW' AND allwrite.may_have_relative_date(statement) AND allwrite.stores_clock_constant() THEN
+  IF tag <> 'CREATE MATERIALIZED VIEW' AND allwrite.may_have_relative_date(statement)
+     AND allwrite.stores_constant(ARRAY[@clockTypes@]::oid[]) THEN
     RAISE EXCEPTION '''now'' or ''today'' in % would evaluate to a different constant on each node', tag USING ERRCODE = '0A000',
       HINT = 'Use now() or current_date to get the time of each use, or specify the date explicitly.';
+  END IF;
+  IF allwrite.may_spell(statement, '[''$][{(,"\s]*\(\s*\d+,\s*\d+\)')
+     AND allwrite.stores_constant('{tid}'::regtype[]) THEN
+    RAISE EXCEPTION 'a tid constant in % is not supported in a cluster', tag USING ERRCODE = '0A000',
+      DETAIL = 'Each node stores its rows at its own positions.', HINT = 'Identify the row by its primary key.';
   END IF;
   -- A connection through the server's own socket would bypass the agent.
   IF tag IN ('CREATE SERVER', 'ALTER SERVER', 'CREATE FOREIGN DATA WRAPPER', 'ALTER FOREIGN DATA WRAPPER') AND EXISTS (

@@ -1,5 +1,6 @@
 /** The commands that other nodes can replay (ddl.sql). */
 import { namingTypes } from '../../object-identifiers.ts'
+import { clockTypes } from './deterministic.ts'
 import { sqlFile } from '../../sql-file.ts'
 import { losslessSetClauses } from '../value-settings.ts'
 
@@ -39,4 +40,4 @@ export const impliedNamesSql = sqlFile('catalog/sql/ddl/implied-names.sql', {
   truncatedBytesMin,
 })
 
-export const ddlSql = sqlFile('catalog/sql/ddl/ddl.sql', { setExact: losslessSetClauses, tagList, copySchemaPrefix })
+export const ddlSql = sqlFile('catalog/sql/ddl/ddl.sql', { setExact: losslessSetClauses, tagList, copySchemaPrefix, clockTypes })

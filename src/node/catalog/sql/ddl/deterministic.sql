@@ -12,12 +12,19 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   UNION SELECT o.oprcode::oid FROM regexp_matches(tree, ':(?:opno|eqop|sortop) (\d+)', 'g') m JOIN pg_operator o ON o.oid = m[1]::oid
 $$;
 
--- Returns whether a stored expression contains a date or time constant, which may have been written as 'now' or 'today'.
-CREATE OR REPLACE FUNCTION allwrite.has_clock_constant(tree text) RETURNS boolean
+-- Returns the types that the constants of a stored expression contain. A null contains none.
+CREATE OR REPLACE FUNCTION allwrite.constant_types(tree text) RETURNS oid[]
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  RETURN allwrite.contained_types(ARRAY(SELECT m[1]::oid FROM regexp_matches(tree, ':consttype (\d+)', 'g') m)) && ARRAY[@clockTypes@]::oid[];
+  RETURN allwrite.contained_types(ARRAY(
+    SELECT m[1]::oid FROM regexp_matches(tree, ':consttype (\d+) [^{}]* :constisnull false', 'g') m));
 END $$;
+
+-- Returns whether a stored expression contains a date or time constant, which may have been written as 'now' or 'today'.
+CREATE OR REPLACE FUNCTION allwrite.has_clock_constant(tree text) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT allwrite.constant_types(tree) && ARRAY[@clockTypes@]::oid[]
+$$;
 
 CREATE OR REPLACE FUNCTION allwrite.is_deterministic_function(function oid) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
