@@ -181,8 +181,8 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
     maintenance: 'report_statistics',
     'replica-role': 'as_replica',
     'row-types': 'before_row_values journal_row_type_change prepare_row_types restore_row_types row_type_arguments',
-    sequences: `check_scans declare_copied_bounds drawn_by enforce_range every_sequence finish_sequences forget_node moved_sequences open_sequences
-      place_sequences row_draws set_node settle_sequences truncate_restarted`,
+    sequences: `check_sequences declare_copied_bounds drawn_by enforce_range every_sequence finish_sequences forget_node
+      journal_kept_positions moved_sequences open_sequences place_sequences row_draws set_node settle_sequences truncate_restarted`,
     'shared-objects': 'flag_shared_write shared_write_count',
     slots: 'change_text finish_slot_changes output_settings slot_changes use_slot',
     'table-locks': 'lock_elsewhere lock_for_other',

@@ -44,6 +44,8 @@ export interface SessionHooks {
   readonly onBind?: (message: Buffer) => void
   /** Sends a call in the same write as the statements, ahead of them. */
   readonly withStatements?: (plans: readonly Plan[]) => Promise<unknown> | undefined
+  /** Returns the name of a SQL function to call after this statement. If the function fails, so does the statement. */
+  readonly checkAfter?: (statement: ClassifiedStatement | undefined) => string | undefined
   /** Runs just before a statement of the simple protocol is sent. Returns a result if it may be a bulk load. */
   readonly planLoad?: (statement: ClassifiedStatement) => BulkLoad | undefined
   /** Runs a command that is not allowed in a transaction block, and sends its response unless it fails. */
@@ -74,6 +76,7 @@ export const groupSessionHooks = (features: readonly SessionHooks[]): HookLists<
     beforeStatements: [],
     onBind: [],
     withStatements: [],
+    checkAfter: [],
     planLoad: [],
     runCommand: [],
     planOfCall: [],

@@ -66,6 +66,7 @@ export interface CatalogFacts {
   mayTakeLocks(name: string): boolean
   maySkipWrites(name: string): boolean
   mayLockWeakly?(name: string): boolean
+  mayComputeSql?(name: string): boolean
   /** Returns true if using a function or relation of this name may leave state in the session. */
   mayChangeSession?(name: string): boolean
   /** Returns true if a function or procedure of this name may itself run one of its arguments as a command. */
@@ -93,6 +94,8 @@ export interface Reach {
   readonly skipsWrites?: true
   /** It may run LOCK TABLE in a mode between ACCESS SHARE and SHARE. */
   readonly locksWeakly?: true
+  /** It may run dynamic SQL. */
+  readonly computesSql?: true
 }
 
 /** The session state that a classification depends on. */

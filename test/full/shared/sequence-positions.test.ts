@@ -204,6 +204,24 @@ test(
     }),
 )
 
+test('a commit includes a setval() that a rollback to a savepoint has left in place', { skip }, async () => {
+  for (const [name, begin] of Object.entries({
+    outer_ddl: 'alter table outer_ddl alter note type varchar; savepoint early',
+    inner_ddl: 'savepoint early; alter table inner_ddl alter note type varchar',
+  })) {
+    await bench.setUp(`create table ${name} (id serial, note text)`)
+    const client = await bench.on(1)
+    await client.query(`begin; ${begin}; select setval('${name}_id_seq', 9000000); rollback to early;
+      insert into ${name} values (0); commit`)
+    // No crash can separate two rows that one transaction has written.
+    const together = `select q.next > 9000000 and q.xmin = t.xmin from allwrite.sequence q, ${name} t
+      where q.name = 'public.${name}_id_seq'`
+    assert.equal(await valueOf(client, together), 'true', name)
+    assert.equal(await valueOf(client, `nextval('${name}_id_seq')`), '9000001')
+  }
+  await assertAllEqual(bench.cluster())
+})
+
 test('setval() does not fail beside DDL that conflicts with all writers', { skip }, () =>
   withSessions(async (one, other) => {
     await one.query(`create sequence restored; create table parted (id int) partition by list (id)`)
@@ -418,19 +436,76 @@ test(
   },
 )
 
-test('a view of a sequence is not below a value that another node took from its own range', { skip }, async () => {
-  await bench.setUp(computedCode, 'create sequence passed; create view passed_view as table passed')
-  const [first, second] = [await bench.on(1), await bench.on(2)]
-  await valueOf(first, `nextval('passed')`)
-  const taken = Number(await valueOf(second, computed(`select nextval('passed')`)))
-  const read = () => valueOf(first, 'select last_value from passed_view')
-  assert.equal(await outcomeOf(read()), '40001')
-  assert(Number(await read()) >= taken)
-})
+test(
+  'a computed query cannot show an outdated position before a rollback, or beside a direct read',
+  { skip },
+  async () => {
+    await bench.setUp(computedCode, 'create sequence peeked')
+    const read = computed('select last_value from peeked')
+    await bench.withClient(1, async (first) => {
+      await first.query(`begin; select nextval('peeked')`)
+      await bench.withClient(2, async (second) => {
+        for (const statements of [
+          [`select ${read}`],
+          ['table peeked', `select ${read}`],
+          [`select ${read}, (select last_value from peeked)`],
+          [`declare c cursor for select ${read}`, 'fetch c'],
+        ])
+          for (const queryMode of [undefined, 'extended'] as const) {
+            await second.query(['begin', ...statements.slice(0, -1)].join(';'))
+            const query = { text: statements.at(-1) ?? '', queryMode }
+            assert.equal(await outcomeOf(second.query(query)), '0A000', statements.join())
+            await second.query('rollback')
+          }
+        await second.query('begin; table peeked')
+        assert.equal(await valueOf(second, `select last_value + ${computed('select 1')} from peeked`), '2')
+        await second.query('commit')
+      })
+    })
+  },
+)
 
-test('a node’s values ascend although dynamic SQL has taken the first of them', { skip }, async () => {
-  await bench.setUp(computedCode, 'create sequence rising', `select nextval('rising')`)
-  const second = await bench.on(2)
-  const taken = Number(await valueOf(second, computed(`select nextval('rising')`)))
-  assert(Number(await valueOf(second, `nextval('rising')`)) > taken)
-})
+test(
+  'values ascend and are shown although only dynamic SQL takes them, on one node after another',
+  { skip },
+  async () => {
+    await bench.setUp(computedCode, 'create sequence rising; create view rising_view as table rising')
+    // The other nodes' own ranges are then below the last value.
+    await bench.setUp(`select max(nextval('rising')) from generate_series(1, 100000)`)
+    const next = computed(`select nextval('rising')`)
+    let last = Number(await valueOf(await bench.on(1), `nextval('rising')`))
+    for (const [node, sql] of [
+      [2, next],
+      [1, next],
+      [3, next],
+      [1, `nextval('rising')`],
+    ] as const) {
+      const value = Number(await valueOf(await bench.on(node), sql))
+      assert(value > last, `${value} on n${node} after ${last}`)
+      last = value
+    }
+    const second = await bench.on(2)
+    assert(Number(await valueOf(second, computed('select last_value from rising'))) >= last)
+    assert(Number(await valueOf(await bench.on(3), 'select last_value from rising_view')) >= last)
+  },
+)
+
+test(
+  'an explicit transaction that would take a value out of order fails, and its retry succeeds',
+  { skip },
+  async () => {
+    await bench.setUp(computedCode, 'create sequence ordered', `select nextval('ordered')`)
+    const take = (node: number) =>
+      bench.withClient(node, async (client) => {
+        await client.query('begin')
+        return Number(await valueOf(client, computed(`select nextval('ordered')`)))
+      })
+    let last = 1
+    for (const node of [2, 1]) {
+      await assert.rejects(take(node), { code: '40001' })
+      const value = await take(node)
+      assert(value > last, `${value} after ${last}`)
+      last = value
+    }
+  },
+)

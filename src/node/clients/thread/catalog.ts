@@ -42,6 +42,7 @@ export const createCatalogFacts = (
     mayActOutside: (name) => lookUp('mayActOutside', name),
     maySkipWrites: (name) => lookUp('maySkipWrites', name),
     mayLockWeakly: (name) => lookUp('mayLockWeakly', name),
+    mayComputeSql: (name) => lookUp('mayComputeSql', name),
     mayChangeSession: (name) => lookUp('mayChangeSession', name),
     runsGivenSql: (name) => lookUp('runsGivenSql', name),
     mayTakeLocks: (name) => lookUp('mayTakeLocks', name),

@@ -28,7 +28,7 @@ export const executeRequest = async (
     missing: missing.map((node) => nodeName(nodeId(node))).join(', '),
   })
   const [type = '', ...words] = String(about).split(' ')
-  if (['sequence-positions', 'missed-notifications', 'slots', 'client-counts'].includes(type))
+  if (['sequence-positions', 'sequence-order', 'missed-notifications', 'slots', 'client-counts'].includes(type))
     return respond(await activity.forward(type, { databaseOid: database.oid, role: reader.name, words }))
   if (type === 'probe' && typeof pid === 'number') {
     const { missing, sent } = await activity.signal({ pid, signal: type, sender: reader.name }, database)

@@ -5,7 +5,7 @@
  *
  * - here: this node has the active range, until another node requests it.
  * - elsewhere: this node requests the range before it allocates. Allocations that skip the request use the node's own
- *   share.
+ *   share, and check_allocation() makes them retry.
  * - everywhere: several nodes allocate concurrently. Each uses its own ranges, and none makes requests, until one of them
  *   claims the sequence (claims.ts).
  *
@@ -27,6 +27,33 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT home < 0 AND home <> claim AND NOT EXISTS (SELECT FROM allwrite.node n WHERE n.node = -home % 65536)
 $$;
 REVOKE ALL ON FUNCTION allwrite.is_claimed(integer, integer) FROM PUBLIC;
+
+CREATE OR REPLACE FUNCTION allwrite.is_elsewhere(target oid) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+  RETURN EXISTS (SELECT FROM allwrite.range g JOIN allwrite.sequence q USING (name) WHERE g.sequence = target
+    AND (g.runs = 'elsewhere' OR allwrite.is_claimed(q.home, g.claim)) AND NOT g.opened AND NOT g.pending);
+END $$;
+
+-- Fails if this backend has allocated a value without the active range, because the values might then descend. The
+-- error names the sequence, which the agent prepares for a retry. If another node has changed the sequence during the
+-- transaction, the two are using it at once.
+CREATE OR REPLACE FUNCTION allwrite.check_allocation(target oid) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+DECLARE used text; age_ms bigint := extract(epoch FROM clock_timestamp() - transaction_timestamp()) * 1000;
+BEGIN
+  BEGIN
+    SELECT name INTO used FROM allwrite.range g JOIN allwrite.sequence q USING (name)
+     WHERE g.sequence = target AND allwrite.raw_currval(target) BETWEEN SYMMETRIC g.low AND g.high AND age(q.xmin) > 0;
+  EXCEPTION WHEN object_not_in_prerequisite_state THEN NULL;
+  END;
+  IF used IS NULL THEN RETURN; END IF;
+  IF allwrite.ask_nodes(concat_ws(' ', '@aboutOrder@', target, age_ms), NULL) ->> 'result' = 'true' THEN
+    RAISE EXCEPTION 'could not serialize access: sequence % was last used on another node', target::regclass
+      USING ERRCODE = '40001', HINT = 'Retry the transaction.', TABLE = used;
+  END IF;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.is_elsewhere(oid), allwrite.check_allocation(oid) FROM PUBLIC;
 
 CREATE OR REPLACE FUNCTION allwrite.follow_claims(names text[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$

@@ -4,8 +4,8 @@
  * it last.
  *
  * Contract
- * 1. The handover is only an optimization. A statement that allocates without it uses the node's own share. No value
- *    depends on a response that is late or never arrives.
+ * 1. The handover is only an optimization. A statement that allocates without it uses the node's own share, and is
+ *    then retried. No value depends on a response that is late or never arrives.
  * 2. A node hands over a range once, in response to one request, and only after it has closed the range locally
  *    (active-range.sql). The requester takes the range only if it still waits for that response. A range that is not taken
  *    becomes a spare range (spare-ranges.sql).
@@ -51,6 +51,10 @@ const handoversMax = 12
 const handoversMs = 1_000
 /** After a handover, a statement that had already started may still use the node's own share. It is checked after these delays, in ms. */
 const lateUseChecksMs = [200, 1_800]
+/** A statement that was admitted just before a handover may begin this many ms after it. */
+const admittedMs = 50
+/** A running statement can prevent a claim. */
+const claimsMax = 3
 /** The maximum number of cached names. */
 export const namesMax = 10_000
 
@@ -66,6 +70,13 @@ export interface ActiveRanges {
    * if that is not possible now. Never rejects.
    */
   activate(name: string): Promise<boolean>
+  /**
+   * Returns true if a transaction that has allocated a value of this sequence should have had the active range.
+   * @param ageMs how long ago the transaction began
+   */
+  readonly isOutOfOrder: (oid: string, ageMs: number) => Promise<boolean>
+  /** Prepares the retry of such a transaction. Never rejects. */
+  takeLead(name: string): Promise<void>
   /** Resolves when no request is in flight, so that every range handed to this node has been stored. */
   settled(): Promise<void>
   close(): void
@@ -129,6 +140,8 @@ const shareIfUsed = `UPDATE allwrite.range SET runs = 'everywhere'
 const scansRemote = `SELECT WHERE allwrite.scanned_sequences($1, $2) <> '{}'`
 const hereSql = `SELECT FROM allwrite.range g JOIN ${sequenceTable} q USING (name)
   WHERE name = $1 AND g.runs = 'here' AND NOT allwrite.is_claimed(q.home, g.claim)`
+const elsewhereSql = `SELECT g.name FROM allwrite.range g, allwrite.unprepared_sequences(ARRAY[g.name], true, '{}') u
+  WHERE g.sequence = $1 AND u.name = g.name AND u.elsewhere AND NOT u.scarce`
 const readUnprepared =
   'SELECT name, elsewhere::text, scarce::text, exhausted::text FROM allwrite.unprepared_sequences($1, $2, $3)'
 
@@ -140,8 +153,9 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
   let rangeRequest: Promise<void> = Promise.resolve()
   let asked: Asked | undefined
   const handovers = new Map<string, number[]>()
-  /** The sequences whose active range this node has handed over, and not requested since. */
-  const handedOver = new Set<string>()
+  /** The sequences whose active range this node has handed over, and not requested since, with the time. */
+  const handedOver = new Map<string, number>()
+  const leading = new Map<string, Promise<void>>()
   let closed = false
 
   const onError = (error: unknown): void => {
@@ -162,7 +176,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
 
   const watchForLateUse = async (name: string): Promise<void> => {
     if (handedOver.size > namesMax) handedOver.clear()
-    handedOver.add(name)
+    handedOver.set(name, options.now())
     for (const ms of lateUseChecksMs) {
       await delay(ms, undefined, { ref: false })
       if (!closed) await checkForLateUse(name)
@@ -324,16 +338,36 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     return Promise.race([brought, delay(waitMsMax, undefined, { signal: enough.signal })]).finally(() => enough.abort())
   }
 
+  const isHere = async (name: string): Promise<boolean> => (await query(hereSql, [name])).length > 0
+
   const activate = async (name: string): Promise<boolean> => {
-    const isHere = async (): Promise<boolean> => (await query(hereSql, [name])).length > 0
-    if (await isHere()) return claims.claim(name)
+    if (await isHere(name)) return claims.claim(name)
     await bring([name], '', false)
-    return isHere()
+    return (await isHere(name)) || claims.claimIfUnused(name)
+  }
+
+  /** Prefers a claim, because the active range may come before the value that was just allocated here. */
+  const takeLead = async (name: string): Promise<void> => {
+    await query(followClaims, [[name]])
+    for (let tries = 0; tries < claimsMax; tries++)
+      if ((await isHere(name)) || (await claims.claimIfUnused(name))) return
+    await bring([name], '', false)
   }
 
   return {
     settled: () => rangeRequest,
     bring,
+    async isOutOfOrder(oid, ageMs) {
+      const beganMs = options.now() - ageMs
+      const name = options.isSecondary() ? undefined : (await query(elsewhereSql, [oid]))[0]?.['name']
+      return name != null && (handedOver.get(name) ?? -Infinity) < beganMs - admittedMs
+    },
+    takeLead: (name) =>
+      leading.getOrInsertComputed(name, () =>
+        takeLead(name)
+          .catch(onError)
+          .finally(() => leading.delete(name)),
+      ),
     activate: (name) =>
       activate(name).catch((error: unknown) => {
         onError(error)

@@ -6,7 +6,7 @@
  *
  * The scan is approximate and also matches words in literals. Requesting an unneeded active range costs only a few
  * milliseconds. Allocations that the scan misses, such as an INSERT that a function builds dynamically, use the node's
- * own share.
+ * own share, and are checked afterwards (reading/scans.sql).
  *
  * @module
  */

@@ -38,6 +38,8 @@ export interface ClaimsOptions {
 export interface Claims {
   /** Claims a sequence whose active range no node has handed over. Resolves to false if that is not possible now. */
   claim(name: string): Promise<boolean>
+  /** Like {@link claim}, unless another node is using the sequence. */
+  claimIfUnused(name: string): Promise<boolean>
   /** Makes the other nodes request the active range again, so that they learn that there is none. */
   republish(name: string): Promise<void>
   /** Records that several nodes are using a sequence right now. */
@@ -95,14 +97,13 @@ export const createClaims = (options: ClaimsOptions): Claims => {
     return true
   }
 
-  const check = async (name: string): Promise<void> => {
-    if (!(await options.isUsedElsewhere(name))) await claim(name)
-  }
+  const claimIfUnused = async (name: string): Promise<boolean> => !(await options.isUsedElsewhere(name)) && claim(name)
 
   const isInUse = (name: string): boolean => now() - (uses.get(name)?.usedMs ?? -Infinity) < idleAfterMs
 
   return {
     claim,
+    claimIfUnused,
     republish: publish,
     isInUse,
     shared(name) {
@@ -116,7 +117,7 @@ export const createClaims = (options: ClaimsOptions): Claims => {
       use.usedMs = now()
       if (now() < use.checkAtMs) return
       use.checkAtMs = now() + checkEveryMs
-      const checked = check(name).catch(options.onError)
+      const checked = claimIfUnused(name).catch(options.onError)
       if (afterPause) await checked
     },
   }

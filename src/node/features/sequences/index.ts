@@ -16,7 +16,7 @@ import { mailboxTable, waitsForValuesSql } from './mailbox.ts'
 import { answerPeers, isOwnerLost, isUsedElsewhere, wakeOwner, type Answers } from './peer-requests.ts'
 import { createUnusedValues, type UnusedValues } from './unused-values.ts'
 import { headroomUpcall, createHeadroomHandler } from './headroom.ts'
-import { positionsUpcall, servePositions, type Positions } from './reading/positions.ts'
+import { orderUpcall, positionsUpcall, servePositions, type Positions } from './reading/positions.ts'
 import { createKeptPositions, voidStrayRangesSql, type KeptPositions } from './kept-positions.ts'
 import { setvalUpcall, createSetvalHandler } from './setval-upcall.ts'
 import {
@@ -113,7 +113,7 @@ const serve = async (
   })
   // Replace ranges that a crash has voided before the first client needs them.
   await poll()
-  positions.serve(kept.settle)
+  positions.serve({ settle: kept.settle, isOutOfOrder: activeRanges.isOutOfOrder })
   signal.throwIfAborted()
   const timer = setInterval(() => {
     if (nodeApi.serving) void poll()
@@ -129,6 +129,7 @@ const serve = async (
       return untilMs
     },
     activate: (name) => activeRanges.activate(name),
+    takeLead: (name) => activeRanges.takeLead(name),
     async exhausted({ message }) {
       const sequence = exhaustedSequence(message)
       if (sequence === undefined) throw new AllwriteError('postgres', message, { sqlState: '2200H' })
@@ -201,6 +202,7 @@ export const sequences: Feature = {
       everySequence,
     }),
     sqlFile('features/sequences/active-range.sql', {
+      aboutOrder: orderUpcall,
       allocationPattern: allocationPattern('postgresql'),
       everySequence,
     }),

@@ -8,7 +8,8 @@
  * Contract
  * 1. While {@link KeptPositions.has} is true, the agent must not replace the sequence's position.
  * 2. Until the range has moved, nextval fails after a forward move, because the position is beyond the bound.
- * 3. If the node stops first, the setval() is lost, like an uncommitted one in a crash of PostgreSQL.
+ * 3. If the node stops first, the setval() is lost, like an uncommitted one in a crash of PostgreSQL. If the transaction
+ *    commits after a rollback to a savepoint, it journals the position again.
  *
  * @module
  */
@@ -27,6 +28,7 @@ interface Kept {
 
 export interface KeptPositions {
   add(kept: Kept): void
+  isSetBy(xid: string, sequence: string): boolean
   readonly has: (name: string) => Promise<boolean>
   /** Moves the ranges of the transactions that have ended. Never rejects; the next call retries a failure. */
   readonly settle: () => Promise<void>
@@ -80,6 +82,7 @@ export const createKeptPositions = (
 
   return {
     add: (kept) => void all.getOrInsert(keyOf(kept), kept),
+    isSetBy: (xid, sequence) => all.values().some((kept) => kept.xid === xid && kept.sequence === sequence),
     has: async (name) =>
       all.size > 0 && (await query(hasSql, [name, [...all.values()].map(({ sequence }) => sequence)])).length > 0,
     settle: () => (all.size === 0 ? settling : (next ??= settling = settling.then(moveEnded).catch(onError))),

@@ -18,7 +18,7 @@ export const rangeNumbers = [
   'switchedUs',
 ] as const
 
-export interface RangesService extends Required<Pick<SessionSequences, 'exhausted' | 'activate'>> {
+export interface RangesService extends Required<Pick<SessionSequences, 'exhausted' | 'activate' | 'takeLead'>> {
   memory(): SharedArrayBuffer
   /** Also waits for the range switches in progress. */
   readonly bring: ActiveRanges['bring']
@@ -64,5 +64,6 @@ export const openSessionRanges = (host: ThreadHost): SessionSequences => {
     switchedMs: () => shared.get('switchedUs') / 1000,
     exhausted: (error) => main.call('exhausted', error),
     activate: (name) => main.call('activate', name),
+    takeLead: (name) => main.call('takeLead', name),
   }
 }

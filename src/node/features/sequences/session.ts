@@ -1,7 +1,7 @@
 /**
  * Sequence handling in a session. Before a statement that may allocate values, the session waits for the active ranges
  * of its sequences. If a leased range still runs out, the session requests a new one, and either the agent or the
- * client retries. The same applies if code has read an outdated position (reading/scans.sql).
+ * client retries. The same applies if code has used a sequence whose active range is elsewhere (reading/scans.sql).
  *
  * @module
  */
@@ -37,14 +37,28 @@ export interface SessionSequences {
   exhausted(error: { readonly message: string; readonly detail?: string }): Promise<void>
   /** Tries to make this node's file show the position of the sequence with this name. Never rejects. */
   activate?(name: string): Promise<boolean>
+  /** Makes this node's next value of that sequence follow those of the other nodes. Never rejects. */
+  takeLead?(name: string): Promise<void>
 }
 
 /** The SQLSTATE that nextval raises at the end of its range. */
 const sequenceExhausted = '2200H'
 
-/** Returns the name of the sequence if allwrite.check_file() has rejected a scan that has already run. */
-const outdatedSequence = ({ sqlState, table, where }: ErrorFields): string | undefined =>
-  sqlState === '0A000' && table !== '' && where?.includes('allwrite.check_file(') === true ? table : undefined
+/** Returns the sequence that this function has reported after a statement. */
+const reportedBy = (check: string, { table, where }: ErrorFields): string | undefined =>
+  table !== '' && where?.includes(`allwrite.${check}(`) === true ? table : undefined
+
+/** In an explicit transaction, the client may act on a result and never commit. */
+function checkDynamicSql(session: SessionHandle): NonNullable<SessionHooks['checkAfter']> {
+  /** The last transaction that has run dynamic SQL, or declared a cursor that may. */
+  let computing: SessionHandle['work'] | undefined
+  return (statement) => {
+    if (session.state !== 'explicit' || statement?.kind !== 'write' || !statement.opaque) return undefined
+    if (statement.computesSql) computing = session.work
+    const mayCompute = statement.computesSql === true || (statement.tag === 'FETCH' && computing === session.work)
+    return mayCompute ? 'check_sequences' : undefined
+  }
+}
 
 export function sequenceHooks(session: SessionHandle, ranges: SessionSequences): SessionHooks {
   /** Whether the transaction may have allocated values before a range switch and still sees the old bounds (range-switches.ts). */
@@ -69,8 +83,9 @@ export function sequenceHooks(session: SessionHandle, ranges: SessionSequences):
 
   const remedyOf: NonNullable<SessionHooks['remedyOf']> = (fields) => {
     if (fields.sqlState === sequenceExhausted) return () => leaseRange(fields)
-    const name = outdatedSequence(fields)
-    return name === undefined ? undefined : async () => (await ranges.activate?.(name)) === true
+    const [scanned, allocated] = [reportedBy('check_file', fields), reportedBy('check_allocation', fields)]
+    if (allocated !== undefined) return async () => (await ranges.takeLead?.(allocated).then(() => true)) === true
+    return scanned === undefined ? undefined : async () => (await ranges.activate?.(scanned)) === true
   }
 
   /** Resolves to the answer if the function has failed. The client has then received the error. */
@@ -99,6 +114,7 @@ export function sequenceHooks(session: SessionHandle, ranges: SessionSequences):
       const names = isHere ? [] : statements.filter(mayScanSequences).flatMap(findAllocatingNames)
       return names.length === 0 ? undefined : call('check_sequence_files', [JSON.stringify(names)])
     },
+    checkAfter: checkDynamicSql(session),
     remedyOf,
     withholdsError: (fields) => remedyOf(fields) !== undefined,
     // In an explicit transaction, and after the checks of a COMMIT, only the client can retry, so it gets a serialization failure.

@@ -7,7 +7,7 @@
  * 2. The range stays as it is until the backend has set the position or has failed. That does not depend on its client.
  * 3. If the backend fails before it sets the position, the sequence goes on from the old position or after a gap.
  *
- * A transaction that has altered the sequence makes the upcall `setval keep`, which kept-positions.ts handles.
+ * A transaction that has altered the sequence makes the upcalls `setval keep` and `setval kept`, which kept-positions.ts handles.
  *
  * @module
  */
@@ -38,7 +38,7 @@ const blocksOthersSql = `SELECT FROM pg_lock_status() l
 export interface SetvalOptions extends MoveOptions {
   /** Opens the connection on the first upcall. */
   readonly open: () => Promise<{ readonly answers: Query }>
-  readonly kept: Pick<KeptPositions, 'add' | 'settle'>
+  readonly kept: Pick<KeptPositions, 'add' | 'isSetBy' | 'settle'>
   /** The sequences that are being set. Their values must not be returned to other nodes. */
   readonly setting: Set<string>
   readonly onLost: (error: unknown) => void
@@ -98,10 +98,12 @@ export const createSetvalHandler = (pid: number, options: SetvalOptions): Sessio
   const ask = async (asked: UpcallRequest): Promise<void> => {
     const upcall = await tracker.begin(asked)
     if (upcall === undefined) return
+    const [verb, xid = '', sequence = ''] = asked.words
+    if (verb === 'kept') return upcall.answer(options.kept.isSetBy(xid, sequence))
     latest = upcall
     rangeSwitches.asking.add(pid)
     try {
-      await (asked.words[0] === 'keep' ? keep(asked.words.slice(1), upcall) : set(asked.words, upcall))
+      await (verb === 'keep' ? keep(asked.words.slice(1), upcall) : set(asked.words, upcall))
     } catch (error) {
       onError(error)
     } finally {

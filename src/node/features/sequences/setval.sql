@@ -115,6 +115,26 @@ BEGIN
   IF follows_ddl THEN PERFORM allwrite.leave_command(); END IF;
 END $$;
 
+-- Runs before a commit. A rollback to a savepoint may have undone restart_in_transaction(), but not the setval(), which
+-- must be as durable as the commit. A position within the range needs no record, because a crash skips the range.
+-- Returns true if it has journaled a position. locked: the relations on which the transaction has a RowExclusiveLock.
+CREATE OR REPLACE FUNCTION allwrite.journal_kept_positions(locked oid[]) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+DECLARE held record; has_journaled boolean := false;
+BEGIN
+  FOR held IN SELECT g.sequence, g.low, g.high FROM allwrite.range g
+               WHERE g.sequence = ANY (locked) AND NOT g.pending LOOP
+    CONTINUE WHEN (allwrite.raw_pg_get_sequence_data(held.sequence)).last_value BETWEEN SYMMETRIC held.low AND held.high
+      OR NOT allwrite.has_agent();
+    CONTINUE WHEN NOT allwrite.ask_agent(
+      concat_ws(' ', '@aboutSetval@ kept', allwrite.raw_pg_current_xact_id(), held.sequence));
+    PERFORM allwrite.restart_in_transaction(held.sequence);
+    has_journaled := true;
+  END LOOP;
+  RETURN has_journaled;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.journal_kept_positions(oid[]) FROM PUBLIC;
+
 CREATE OR REPLACE FUNCTION allwrite.set_with_agent(target regclass, current bigint, value bigint, called boolean)
 RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -156,7 +176,7 @@ BEGIN
       bounds.seqmax USING ERRCODE = '22003';
   END IF;
   -- The value may have been computed from a scan, and the file is about to change.
-  PERFORM allwrite.check_scans(target);
+  PERFORM allwrite.check_sequences(target);
   current := (allwrite.raw_pg_get_sequence_data(target)).last_value;
   is_own := coalesce(allwrite.own_write(held.xmin), false);
   -- DDL such as OWNER TO leaves the range alone, but the agent would wait for its lock.

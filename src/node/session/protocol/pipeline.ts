@@ -401,7 +401,7 @@ class BatchRequest extends Execution {
     if (plan.kind === 'copy') return this.#send(new CopyWatch(core))
     // Send it before a later statement needs a transaction.
     if (ownCommitOf(plan)) return this.#send()
-    if (plan.kind !== 'run' || plan.followUp === undefined) return undefined
+    if (!this.hasFollowUp(plan)) return undefined
     return this.#send().then((failed) => failed ?? this.followUp(plan))
   }
 

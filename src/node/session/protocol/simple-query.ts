@@ -133,7 +133,7 @@ class QueryRequest extends Execution {
   protected async run(plan: Plan, notice?: Buffer): Promise<Step> {
     const { core } = this
     const precedesCommit = plan === this.#plans.at(-1) && core.inImplicit
-    const hasFollowUp = plan.kind === 'run' && plan.followUp !== undefined
+    const hasFollowUp = this.hasFollowUp(plan)
     const ineffective = core.inImplicit ? ineffectiveCommandOf(core.implicit, plan) : undefined
     const sending = { holds: this.repeatable, hasMore: this.#hasSeveral, allPlans: this.#plans }
     const answer = await sendPlans(core, [plan], sending, (locking) => {

@@ -224,17 +224,25 @@ export abstract class Execution {
 
   // --- responses ---
 
-  /** Runs a plan's follow-up call in the same transaction, for effects that the server does not produce by itself. */
+  protected hasFollowUp(plan: Plan): plan is RunPlan {
+    if (plan.kind !== 'run') return false
+    return plan.followUp !== undefined || firstResult(this.core.hooks.checkAfter, plan.statement) !== undefined
+  }
+
+  /** Runs a plan's follow-up call in the same transaction: for effects that the server does not produce by itself, or a feature's check. */
   protected async followUp({ followUp, statement }: RunPlan): Promise<Step> {
     const { core } = this
     const { journalSecret } = core.options
+    const name = followUp === 'restarts' ? 'truncate_restarted' : firstResult(core.hooks.checkAfter, statement)
     const answer = await (followUp === 'journal'
       ? core.call('journal_statement', [journalSecret, statement?.text ?? '', '{}'])
       : followUp === 'prepared'
         ? reportPrepared(core, statement)
-        : core.call('truncate_restarted', []))
+        : name === undefined
+          ? undefined
+          : core.call(name, []))
     if (!answer?.error || !answer.errorFrame) return undefined
-    core.out.push(answer.errorFrame)
+    if (!isWithheld(core, answer.error)) core.out.push(answer.errorFrame)
     return this.failed(answer)
   }
 
@@ -274,7 +282,9 @@ export abstract class Execution {
     const { core } = this
     if (failure.kind === 'conflict') return { kind: 'conflict', conflict: failure.conflict, retryable: this.repeatable }
     const { fields, frame } = failure
-    core.out.push(await withheldError(core, fields, frame))
+    const remedy = this.repeatable && core.mayRetry ? firstResult(core.hooks.remedyOf, fields) : undefined
+    core.out.push(remedy ? frame : await withheldError(core, fields, frame))
+    if (remedy) return { kind: 'remediable', remedy }
     // A deferred constraint may have failed just now. Its error is still in the output buffer.
     return this.#mayBeBehind(fields) ? { kind: 'behind' } : this.skip()
   }

@@ -116,11 +116,13 @@ export function reachOf(statement: Tree, facts: CatalogFacts, runsCode: boolean,
     own.takesLocks || used.some((name) => (name !== anyCode || mayHideLocks) && facts.mayTakeLocks(name))
   const skipsWrites = own.skipsWrites || used.some((name) => facts.maySkipWrites(name))
   const locksWeakly = own.locksWeakly || (takesLocks && used.some((name) => facts.mayLockWeakly?.(name)))
+  const computesSql = own.computesSql || used.some((name) => facts.mayComputeSql?.(name))
   return {
     ...(actsOutside && { actsOutside }),
     ...(takesLocks && { takesLocks }),
     ...(skipsWrites && { skipsWrites }),
     ...(locksWeakly && { locksWeakly }),
+    ...(computesSql && { computesSql }),
   }
 }
 
@@ -191,7 +193,13 @@ export function createReachFinder({
   hasForeignServers,
 }: ReachCatalog): Pick<
   CatalogFacts,
-  'mayActOutside' | 'mayTakeLocks' | 'maySkipWrites' | 'mayLockWeakly' | 'mayChangeSession' | 'runsGivenSql'
+  | 'mayActOutside'
+  | 'mayTakeLocks'
+  | 'maySkipWrites'
+  | 'mayLockWeakly'
+  | 'mayComputeSql'
+  | 'mayChangeSession'
+  | 'runsGivenSql'
 > {
   const found: Partial<Record<keyof Reach, boolean>> = {}
   const anyHas = (effect: keyof Reach): boolean =>
@@ -239,6 +247,7 @@ export function createReachFinder({
     mayTakeLocks: reaches('takesLocks'),
     maySkipWrites: reaches('skipsWrites'),
     mayLockWeakly: reaches('locksWeakly'),
+    mayComputeSql: reaches('computesSql'),
     mayChangeSession: (name) =>
       reachesAny(name, (object) =>
         'summary' in object ? object.changesSession() : object.isForeign || object.rules.setsConfig,

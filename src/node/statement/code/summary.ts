@@ -60,13 +60,14 @@ export function summarizeSource(source: string): CodeSummary {
 }
 
 /** Adds the effects of the names that need no look-up. */
-export function withKnownNames(found: readonly string[], own: Omit<CodeSummary, 'names'>): CodeSummary {
+export function withKnownNames(found: readonly string[], own: Omit<CodeSummary, 'names' | 'computesSql'>): CodeSummary {
   const all = new Set(found.filter((name) => name !== anyCode))
   if (found.some((name) => dynamicName.test(name))) all.add(anyCode)
   if (found.some((name) => commandName.test(name))) all.add(eventTriggers)
   return {
     ...own,
     names: all,
+    computesSql: all.has(anyCode),
     skipsWrites: own.skipsWrites || all.has(anyCode),
     actsOutside: own.actsOutside || found.some((name) => externalName.test(name)),
   }

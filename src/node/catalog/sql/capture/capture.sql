@@ -214,7 +214,7 @@ DECLARE
   ddl boolean; statements boolean; found_name text; written oid[]; modified oid[]; closed oid[]; analyzed oid[]; event_triggers oid[];
 BEGIN
   IF EXISTS (SELECT FROM pg_foreign_table) THEN PERFORM allwrite.check_foreign_writes(); END IF;
-  PERFORM allwrite.check_scans(NULL);
+  PERFORM allwrite.check_sequences(NULL);
   IF own_xid IS NULL THEN RETURN NULL; END IF;
   SELECT count(*) > 0, coalesce(bool_or(kind = 'statement'), false) INTO ddl, statements FROM allwrite.ddl d WHERE d.xid = own_xid;
   SELECT array_agg(l.relation) FILTER (WHERE l.locktype = 'relation' AND l.mode <> 'ShareUpdateExclusiveLock'),
@@ -224,6 +224,7 @@ BEGIN
          array_agg(l.objid) FILTER (WHERE l.locktype = 'object' AND l.classid = 'pg_event_trigger'::regclass AND l.mode = 'AccessExclusiveLock')
     INTO written, analyzed, modified, closed, event_triggers FROM pg_lock_status() l
    WHERE l.mode IN ('RowExclusiveLock', 'ShareUpdateExclusiveLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') AND l.pid = allwrite.raw_pg_backend_pid();
+  IF allwrite.journal_kept_positions(modified) THEN RETURN allwrite.find_unseen_writes(is_last); END IF;
   found_name := 'catalog ' || (allwrite.directly_written_catalogs(modified))[1];
   IF found_name IS NOT NULL THEN RETURN found_name; END IF;
   SELECT CASE WHEN n.nspname <> 'pg_catalog' THEN concat('table ', n.nspname, '.', c.relname)

@@ -40,4 +40,9 @@ export const impliedNamesSql = sqlFile('catalog/sql/ddl/implied-names.sql', {
   truncatedBytesMin,
 })
 
-export const ddlSql = sqlFile('catalog/sql/ddl/ddl.sql', { setExact: losslessSetClauses, tagList, copySchemaPrefix, clockTypes })
+export const ddlSql = sqlFile('catalog/sql/ddl/ddl.sql', {
+  setExact: losslessSetClauses,
+  tagList,
+  copySchemaPrefix,
+  clockTypes,
+})

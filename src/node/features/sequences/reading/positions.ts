@@ -12,6 +12,8 @@ import { combineReports, type Report, type SequencePosition } from './combine-re
 
 /** The first word of a backend's request, and the type of the local peer request as which it arrives (features/activity). */
 export const positionsUpcall = 'sequence-positions'
+/** The same for allwrite.check_allocation(). */
+export const orderUpcall = 'sequence-order'
 const reportsRequest = 'sequence-reports'
 /** How long a node waits until it has applied what another node has, in ms. */
 const lagMsMax = 1_000
@@ -20,12 +22,15 @@ const reportsSql = 'SELECT r::text AS report FROM allwrite.sequence_reports($1) 
 const readableSql = `SELECT name FROM allwrite.range
   WHERE (sequence = $1 OR $1 = 0) AND ($2::name IS NULL OR has_sequence_privilege($2, sequence, 'SELECT, USAGE'))`
 
+interface Services {
+  readonly isOutOfOrder: (oid: string, ageMs: number) => Promise<boolean>
+  /** Runs before this node reports its positions to a reader. */
+  readonly settle: () => Promise<void>
+}
+
 export interface Positions {
-  /**
-   * Starts to respond to the database's backends.
-   * @param settle runs before this node reports its positions to a reader
-   */
-  serve(settle: () => Promise<void>): void
+  /** Starts to respond to the database's backends. */
+  serve(services: Services): void
   /** Returns undefined if the sequence is unknown or locked. */
   of(oid: string): Promise<SequencePosition | undefined>
   /** Resolves when the nearby nodes have applied all that this node has, or have taken too long. */
@@ -46,7 +51,7 @@ interface Reports {
 interface BackendRequest {
   readonly databaseOid: string
   readonly role: string
-  /** The OID, or 0 for all sequences, and whether the reader is a dump. */
+  /** The OID, or 0 for all sequences, and then whether the reader is a dump, or the age of its transaction in ms. */
   readonly words: readonly string[]
 }
 
@@ -83,7 +88,7 @@ const collect = async (host: DatabaseHost, oid: string, role: string | null, isD
 export const servePositions = (node: NodeServices): ((host: DatabaseHost) => Positions) => {
   const hosts = new Map<DatabaseId, DatabaseHost>()
   const ids = new Map<number, DatabaseId>()
-  const settlers = new WeakMap<DatabaseHost, () => Promise<void>>()
+  const served = new WeakMap<DatabaseHost, Services>()
   const hostOf = (database: DatabaseId | undefined): DatabaseHost => {
     const host = database === undefined ? undefined : hosts.get(database)
     if (host === undefined) throw new AllwriteError('unavailable', 'the database is not open')
@@ -93,25 +98,29 @@ export const servePositions = (node: NodeServices): ((host: DatabaseHost) => Pos
     const { database, names, applied } = body as ReportsRequest
     if (!node.serving()) throw new AllwriteError('unavailable', 'the node is not serving')
     await catchUp(node, applied)
-    await settlers.get(hostOf(database))?.()
+    await served.get(hostOf(database))?.settle()
     return { reports: await readReports(hostOf(database).query, names), applied: node.order.applied }
   })
   node.peers.handle(positionsUpcall, async (body) => {
     const { databaseOid, role, words } = body as BackendRequest
     const host = hostOf(ids.get(Number(databaseOid)))
-    await settlers.get(host)?.()
+    await served.get(host)?.settle()
     const rows = await collect(host, words[0] ?? '', role, words[1] === 'true')
     const entries = rows.map(({ own, position }) =>
       [` ${own.oid}`, own.called ? own.position : '', position.value, position.called].join(':'),
     )
     return entries.join('')
   })
+  node.peers.handle(orderUpcall, async (body) => {
+    const { databaseOid, words } = body as BackendRequest
+    return served.get(hostOf(ids.get(Number(databaseOid))))?.isOutOfOrder(words[0] ?? '', Number(words[1]))
+  })
   return (host) => {
     hosts.set(host.database, host)
     host.onClose(() => hosts.delete(host.database))
     return {
-      serve(settle) {
-        settlers.set(host, settle)
+      serve(services) {
+        served.set(host, services)
         ids.set(host.oid, host.database)
         host.onClose(() => ids.delete(host.oid))
       },

@@ -2,7 +2,7 @@
  * The agent cannot rewrite a view or a function, so one that selects from a sequence reads this node's file (ADR 118).
  * The statement first requests the active range, and fails if the file still does not show the cluster's position.
  * That needs a prediction, which dynamic SQL can evade. The scans that a transaction has really made are therefore
- * checked at its end.
+ * checked after such SQL, and at its end.
  *
  * The arguments "names" and "path" are those of allwrite.unprepared_sequences().
  */
@@ -42,20 +42,25 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.scanned_sequences(text[], name[]) FROM PUBLIC;
 
--- Exempts this transaction's scans of a sequence from check_scans().
-CREATE OR REPLACE FUNCTION allwrite.accept_scans(target oid) RETURNS void
+-- Returns how many of this transaction's scans of a sequence need no check.
+CREATE OR REPLACE FUNCTION allwrite.accepted_scans(target oid) RETURNS bigint
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
+RETURN coalesce((nullif(current_setting('allwrite.accepted_scans', true), '')::jsonb ->> target::text)::bigint, 0);
+
+-- The server's count of scans includes recent transactions, unless they have had it flushed.
+CREATE OR REPLACE FUNCTION allwrite.accept_scans(target oid, scans bigint) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE accepted text := coalesce(current_setting('allwrite.accepted_scans', true), '');
+DECLARE accepted jsonb := coalesce(nullif(current_setting('allwrite.accepted_scans', true), ''), '{}');
 BEGIN
-  IF target::text <> ALL (string_to_array(accepted, ' '))
-    THEN PERFORM set_config('allwrite.accepted_scans', concat(accepted, ' ', target), true); END IF;
+  PERFORM set_config('allwrite.accepted_scans', (accepted || jsonb_build_object(target, scans))::text, true),
+    pg_stat_force_next_flush();
 END $$;
 
 -- A query that the agent has rewritten calls this with the row that it has scanned (statement.ts).
 CREATE OR REPLACE FUNCTION allwrite.scanned_position(target regclass, INOUT last_value bigint, INOUT is_called boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  PERFORM allwrite.accept_scans(target);
+  PERFORM allwrite.accept_scans(target, allwrite.accepted_scans(target) + 1);
   SELECT p.* INTO last_value, is_called FROM allwrite.cluster_position(target, last_value, is_called) p;
 END $$;
 
@@ -79,34 +84,44 @@ BEGIN
       TABLE = CASE WHEN has_read THEN coalesce(held.name, '') ELSE '' END;
 END $$;
 
--- Checks the sequences that this transaction has scanned, or only "wanted". A scan leaves a lock, which other commands
--- take too, and a count, which includes recent transactions. The counts are cheaper unless there are many sequences.
-CREATE OR REPLACE FUNCTION allwrite.check_scans(wanted oid) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+-- Checks the scans and allocations that this transaction has made, or only the scans of "wanted". Each leaves a lock,
+-- which other commands take too, and a count. The counts are cheaper unless there are many sequences. Any user may call
+-- it, because it changes nothing.
+CREATE OR REPLACE FUNCTION allwrite.check_sequences(wanted oid) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   -- About 700 sequences.
   scanned_bytes_max CONSTANT integer := 65536;
   has_counts boolean := current_setting('track_counts');
+  used record; scans bigint;
 BEGIN
   IF has_counts AND (CASE WHEN wanted IS NOT NULL THEN pg_stat_get_xact_numscans(wanted) = 0
     WHEN pg_relation_size('pg_sequence_here') > scanned_bytes_max THEN false
-    ELSE NOT EXISTS (SELECT FROM pg_sequence_here s WHERE pg_stat_get_xact_numscans(s.seqrelid) > 0) END) THEN
+    ELSE NOT EXISTS (SELECT FROM pg_sequence_here s WHERE CASE WHEN pg_stat_get_xact_blocks_fetched(s.seqrelid) > 0
+      THEN pg_stat_get_xact_numscans(s.seqrelid) > 0 OR allwrite.is_elsewhere(s.seqrelid) END) END) THEN
     RETURN;
   END IF;
-  PERFORM allwrite.check_file(l.relation, true) FROM pg_lock_status() l
-    WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.mode = 'AccessShareLock'
-      AND l.relation = coalesce(wanted, l.relation)
-      AND (NOT has_counts OR pg_stat_get_xact_numscans(l.relation) > 0)
-      AND l.relation::text <> ALL (string_to_array(coalesce(current_setting('allwrite.accepted_scans', true), ''), ' '))
-      AND EXISTS (SELECT FROM pg_sequence_here s WHERE s.seqrelid = l.relation OFFSET 0);
+  FOR used IN SELECT l.relation, l.mode FROM pg_lock_status() l
+               WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.relation = coalesce(wanted, l.relation)
+                 AND EXISTS (SELECT FROM pg_sequence_here s WHERE s.seqrelid = l.relation OFFSET 0) LOOP
+    scans := CASE WHEN has_counts THEN pg_stat_get_xact_numscans(used.relation) ELSE 1 END;
+    IF used.mode = 'AccessShareLock' AND scans > allwrite.accepted_scans(used.relation) THEN
+      PERFORM allwrite.accept_scans(used.relation, scans);
+      PERFORM allwrite.check_file(used.relation, true);
+    ELSIF used.mode = 'RowExclusiveLock' AND wanted IS NULL AND allwrite.is_elsewhere(used.relation) THEN
+      PERFORM allwrite.check_allocation(used.relation);
+    END IF;
+  END LOOP;
 END $$;
-REVOKE ALL ON FUNCTION allwrite.check_file(oid, boolean), allwrite.check_scans(oid) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.check_file(oid, boolean) FROM PUBLIC;
+
+CREATE OR REPLACE FUNCTION allwrite.check_sequences() RETURNS void
+LANGUAGE plpgsql AS $$ BEGIN PERFORM allwrite.check_sequences(NULL); END $$;
 
 CREATE OR REPLACE FUNCTION allwrite.check_files_in(names text[], path name[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  PERFORM allwrite.check_file(target, false), allwrite.accept_scans(target)
-     FROM unnest(allwrite.scanned_sequences(names, path)) target;
+  PERFORM allwrite.check_file(target, false) FROM unnest(allwrite.scanned_sequences(names, path)) target;
 END $$;
 
 CREATE OR REPLACE FUNCTION allwrite.check_sequence_files(names text) RETURNS void
