@@ -128,12 +128,34 @@ BEGIN
             'To accept the risk of finding another row, set allwrite.ctid_marks to off.';
 END $$;
 
+CREATE OR REPLACE FUNCTION allwrite.server_run() RETURNS text
+LANGUAGE sql STABLE PARALLEL SAFE RETURN extract(epoch FROM pg_postmaster_start_time())::text;
+
+-- The bounds of a block range have no mark. Instead, a session remembers the server of its first range (ranges.ts).
+CREATE OR REPLACE FUNCTION allwrite.note_ctid_range() RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  SELECT set_config('allwrite.ctid_server', allwrite.server_run(), false)
+   WHERE coalesce(current_setting('allwrite.ctid_server', true), '') = ''
+$$;
+
+CREATE OR REPLACE FUNCTION allwrite.check_bound(place tid) RETURNS tid
+LANGUAGE plpgsql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF coalesce(current_setting('allwrite.ctid_server', true), '') IN ('', allwrite.server_run()) THEN
+    RETURN place;
+  END IF;
+  RAISE EXCEPTION 'cannot continue to use ctid ranges on another node'
+    USING ERRCODE = 'object_not_in_prerequisite_state',
+          DETAIL = 'This session has moved since its first range, and each node stores its rows at its own positions.',
+          HINT = 'Reconnect or run RESET allwrite.ctid_server, and start again from the first block.';
+END $$;
+
 CREATE OR REPLACE FUNCTION allwrite.unmarked(place tid) RETURNS tid
 LANGUAGE sql STABLE PARALLEL SAFE
 RETURN CASE WHEN NOT allwrite.uses_marks() THEN place
             WHEN allwrite.item_of(place) BETWEEN 1 AND 291 THEN allwrite.check_unmarked(place)
             WHEN allwrite.item_of(place) >= 10272 + 300 * 180
-              OR (allwrite.item_of(place) - 10272) % 300 NOT BETWEEN 1 AND 291 THEN place
+              OR (allwrite.item_of(place) - 10272) % 300 NOT BETWEEN 1 AND 291 THEN allwrite.check_bound(place)
             WHEN (allwrite.item_of(place) - 10272) / 300 = allwrite.server_mark()
             THEN allwrite.shifted(place, -10272 - 300 * allwrite.server_mark())
             ELSE allwrite.reject_ctid(place) END;

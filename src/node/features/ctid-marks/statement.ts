@@ -1,5 +1,6 @@
 /**
  * Rewrites a comparison of `ctid::text` with constants or parameters, so that neither side has a mark (schema.sql).
+ * Also applies the rewrite of watermarks.ts.
  *
  * @module
  */
@@ -15,6 +16,7 @@ import {
   type StatementRule,
   type Tree,
 } from '../../feature-api.ts'
+import { checkWatermarks, mayCompareXmin } from './watermarks.ts'
 
 const queryTypes = /^(?:Select|Insert|Update|Delete|Merge|DeclareCursor|Copy|Prepare)Stmt$/
 
@@ -58,25 +60,30 @@ function operandsOf({ kind, name, lexpr, rexpr }: Tree): Operand[] {
 
 const mayCastCtid = (sql: string): boolean => /\bctid"?\s*(?:::|as\b)/i.test(sql)
 
-export const ctidComparisons: StatementRule = {
-  mayRewrite: mayCastCtid,
+function removeMarks(sql: string): string {
+  const parsed = parse(sql)
+  const operands: Operand[] = []
+  some(parsed.kind === 'statements' ? parsed.pieces[0]?.node : undefined, ({ A_Expr: comparison }) => {
+    if (comparison !== undefined) operands.push(...operandsOf(tree(comparison)))
+    return false
+  })
+  const all = operands.length === 0 ? [] : tokens(sql)
+  const indexes = new Map<unknown, number>(all.map(({ start }, index) => [start, index]))
+  return operands
+    .toSorted((a, b) => Number(b.location) - Number(a.location))
+    .reduce((rewritten, { location, tokenCount, wrapper }) => {
+      const at = indexes.get(location) ?? 0
+      const parts = all.slice(at, at + tokenCount)
+      const call = ` allwrite.${wrapper}(${parts.map(({ text }) => text).join('')})`
+      return replaceBytes(rewritten, Number(location), parts.at(-1)?.end ?? 0, call)
+    }, sql)
+}
+
+export const comparisons: StatementRule = {
+  mayRewrite: (sql) => mayCastCtid(sql) || mayCompareXmin(sql),
   rewrite({ type }, sql) {
-    if (!queryTypes.test(type) || !mayCastCtid(sql)) return undefined
-    const parsed = parse(sql)
-    const operands: Operand[] = []
-    some(parsed.kind === 'statements' ? parsed.pieces[0]?.node : undefined, ({ A_Expr: comparison }) => {
-      if (comparison !== undefined) operands.push(...operandsOf(tree(comparison)))
-      return false
-    })
-    const all = operands.length === 0 ? [] : tokens(sql)
-    const indexes = new Map<unknown, number>(all.map(({ start }, index) => [start, index]))
-    return operands
-      .toSorted((a, b) => Number(b.location) - Number(a.location))
-      .reduce((rewritten, { location, tokenCount, wrapper }) => {
-        const at = indexes.get(location) ?? 0
-        const parts = all.slice(at, at + tokenCount)
-        const call = ` allwrite.${wrapper}(${parts.map(({ text }) => text).join('')})`
-        return replaceBytes(rewritten, Number(location), parts.at(-1)?.end ?? 0, call)
-      }, sql)
+    if (!queryTypes.test(type)) return undefined
+    const unmarked = mayCastCtid(sql) ? removeMarks(sql) : sql
+    return mayCompareXmin(sql) ? checkWatermarks(unmarked) : unmarked
   },
 }

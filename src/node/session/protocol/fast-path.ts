@@ -224,7 +224,7 @@ export class FastPath implements RoundTripListener {
       if (locksOnly || schemaTables !== undefined || hasCodedParameters(this.#core, statement)) return undefined
       if (shownTag !== undefined || notice !== undefined) return undefined
     } else if (statement?.kind !== 'readOnly' || !isStillReadOnly(this.#core, statement)) return undefined
-    if (state !== 'idle' && firstResult(hooks.delays, statement)) return undefined
+    if (firstResult(hooks.delays, statement)) return undefined
     const plan = planOf(statement)
     if (state === 'idle' && requiresBegin(noTransaction, plan)) return undefined
     return plan.kind === 'run' && !plan.changes && !plan.readOnlyEffect && !plan.followUp && !plan.needsBlock
