@@ -61,7 +61,7 @@ export function checkWatermarks(sql: string): string {
     if (check === undefined) return false
     const first = all.findIndex(({ start }) => start === comparison['location']) + 1
     const operand = list(tree(tree(comparison['rexpr'])['List'])['items'])[0] ?? comparison['rexpr']
-    const parts = /^AEXPR_OP_/.test(String(comparison['kind']))
+    const parts = String(comparison['kind']).startsWith('AEXPR_OP_')
       ? []
       : tokensOf(operand, all.slice(first, first + operandTokensMax))
     const [start, end] = [parts[0]?.start, parts.at(-1)?.end]

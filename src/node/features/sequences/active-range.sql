@@ -32,7 +32,8 @@ CREATE OR REPLACE FUNCTION allwrite.is_elsewhere(target oid) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
   RETURN EXISTS (SELECT FROM allwrite.range g JOIN allwrite.sequence q USING (name) WHERE g.sequence = target
-    AND (g.runs = 'elsewhere' OR allwrite.is_claimed(q.home, g.claim)) AND NOT g.opened AND NOT g.pending);
+    AND (g.runs = 'elsewhere' OR allwrite.is_claimed(q.home, g.claim)) AND NOT g.opened AND NOT g.pending
+    AND (SELECT n.nodes FROM allwrite.node n) > 1);
 END $$;
 
 -- Fails if this backend has allocated a value without the active range, because the values might then descend. The
