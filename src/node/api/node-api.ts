@@ -86,13 +86,9 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     catchUp: catchUpInTime,
     onPause: (ms) =>
       reportBlockedReads({ ms: Math.round(ms) }, 'process was paused; reads are blocked until the node has caught up'),
-  })
-  // Load causes pauses of this length too, so the node stays in service. Only its claimed sessions must ask for the latest position.
-  const outageWatch = createPauseWatch({
-    now: () => performance.now(),
-    catchUp: catchUpInTime,
-    isPause: (ms) => ms >= outageMsMin && options.hasNodesElsewhere(),
-    onChange: (isPaused) => void numbers.add('bypasses', isPaused ? 1 : -1),
+    // Load causes gaps of this length too, so the node stays in service. Only its claimed sessions must ask for the latest position.
+    isOutage: (ms) => ms >= outageMsMin && options.hasNodesElsewhere(),
+    onOutage: (isLagging) => void numbers.add('bypasses', isLagging ? 1 : -1),
   })
   let giveUpSessions: DropSessions = () => undefined
   const serverWatch = createServerWatch({
@@ -125,8 +121,6 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     readLatest: async (signal) =>
       (options.topology().isPrimary ? undefined : await options.acknowledgedInRegion()) ?? readTail(signal),
     get paused() {
-      // A session thread may ask before the timer has run.
-      outageWatch.poll()
       return pauseWatch.paused || serverWatch.silentMs >= silentMsMax
     },
     get serving() {
@@ -146,7 +140,6 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     },
     close() {
       pauseWatch.close()
-      outageWatch.close()
       serverWatch.close()
     },
   }

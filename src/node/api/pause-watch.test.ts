@@ -58,3 +58,27 @@ test('a second pause during the catch-up needs its own catch-up', async (context
   await settle()
   equal(watch.paused, false)
 })
+
+test('an outage is reported until its own catch-up has ended, and does not prolong a pause', async (context) => {
+  let now = 0
+  const catchUps = [Promise.withResolvers<void>(), Promise.withResolvers<void>()]
+  const reports: boolean[] = []
+  let asked = 0
+  const watch = createPauseWatch({
+    now: () => now,
+    catchUp: () => catchUps[asked++]!.promise,
+    isOutage: (ms) => ms >= pausedMs / 2,
+    onOutage: (isLagging) => reports.push(isLagging),
+  })
+  context.after(() => watch.close())
+  for (const ms of [pausedMs, pausedMs / 2]) {
+    now += ms
+    equal(watch.paused, true)
+  }
+  catchUps[0]?.resolve()
+  await settle()
+  deepEqual([watch.paused, reports], [false, [true]])
+  catchUps[1]?.resolve()
+  await settle()
+  deepEqual(reports, [true, false])
+})

@@ -4,6 +4,8 @@
  * a prefix of the journal, but a stale one. It serves nothing until it has caught up with the journal as of the time
  * when it resumed.
  *
+ * A shorter gap, an _outage_, may have let another machine take over. It starts the same catch-up, but the node stays in service.
+ *
  * @module
  */
 import { tickMs, unreachableMsMax } from '../../liveness/silence.ts'
@@ -19,8 +21,6 @@ export interface PauseWatch {
    * handled before any timer after a pause.
    */
   readonly paused: boolean
-  /** Checks for a pause now. */
-  poll(): void
   /** Marks the node's data as stale for another reason, with the same effect as a pause. */
   stale(): void
   close(): void
@@ -33,60 +33,62 @@ export interface PauseWatchOptions {
    * Resolves when this node has applied everything that was committed on any node before the call. Retried if it fails.
    */
   readonly catchUp: () => Promise<void>
-  /** Returns true if a gap of this many ms counts as a pause. By default, one of {@link pausedMs} does. */
-  readonly isPause?: (ms: number) => boolean
   /** Called when a pause is detected, with its duration in ms. */
   readonly onPause?: (ms: number) => void
-  /** Called when `paused` changes. */
-  readonly onChange?: (isPaused: boolean) => void
+  /** Returns true if a gap of this many ms is an outage. It may be shorter than a pause. */
+  readonly isOutage?: (ms: number) => boolean
+  /** Called with true after an outage, and with false when the node has caught up. */
+  readonly onOutage?: (isLagging: boolean) => void
 }
 
 export const createPauseWatch = (options: PauseWatchOptions): PauseWatch => {
-  const { now, isPause = (ms: number) => ms >= pausedMs } = options
+  const { now } = options
   let lastTick = now()
-  let paused = false
-  /** The number of pauses so far. A catch-up covers only those that ended before it began. */
+  /** The numbers of those that no catch-up has covered. A catch-up covers only those that ended before it began. */
   let pauses = 0
+  let outages = 0
+  let isCatchingUp = false
   let closed = false
 
   const poll = (): void => {
     const at = now()
     const ms = at - lastTick
     lastTick = at
-    if (!isPause(ms)) return
-    options.onPause?.(ms)
-    stale()
+    if (options.isOutage?.(ms) === true && outages++ === 0) options.onOutage?.(true)
+    if (ms >= pausedMs) {
+      options.onPause?.(ms)
+      stale()
+    } else if (outages > 0 && !isCatchingUp) void catchUp()
   }
 
   const stale = (): void => {
     pauses += 1
-    if (paused) return
-    paused = true
-    options.onChange?.(true)
-    void catchUp()
+    if (!isCatchingUp) void catchUp()
   }
 
   const catchUp = async (): Promise<void> => {
-    while (!closed) {
+    isCatchingUp = true
+    while (!closed && pauses + outages > 0) {
+      const covered = { pauses, outages }
       try {
-        const covered = pauses
         await options.catchUp()
-        if (covered === pauses) break
       } catch {
         await new Promise((resolve) => setTimeout(resolve, retryMs))
+        continue
       }
+      pauses -= covered.pauses
+      outages -= covered.outages
+      if (covered.outages > 0 && outages === 0) options.onOutage?.(false)
     }
-    paused = false
-    options.onChange?.(false)
+    isCatchingUp = false
   }
 
   const timer = setInterval(poll, tickMs)
   return {
     get paused() {
       poll()
-      return paused
+      return pauses > 0
     },
-    poll,
     stale,
     close() {
       closed = true

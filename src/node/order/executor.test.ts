@@ -124,10 +124,10 @@ test('a pause sees exactly the entries before its position, and holds back the l
   const { executor, tracker, workerDone, take } = setUp()
   const resumed = Promise.withResolvers<void>()
   let appliedInPause: number | undefined
-  executor.pauseBefore(position(2), () => {
+  void executor.pause(() => {
     appliedInPause = tracker.applied
     return resumed.promise
-  })
+  }, position(2))
   for (const xid of [1, 2, 3]) void executor.push(remote(xid))
   await settleTasks()
   deepEqual([take(), appliedInPause], [['busy', 'send 1: 1'], undefined])
@@ -136,6 +136,19 @@ test('a pause sees exactly the entries before its position, and holds back the l
   resumed.resolve()
   await settleTasks()
   deepEqual(take(), ['busy', 'send 3: 2,3'])
+})
+
+test('a pause without a position waits for the entries in flight, and its failure does not stop the order', async () => {
+  at = 0
+  const { executor, tracker, workerDone, take } = setUp()
+  void executor.push(remote(1))
+  await settleTasks()
+  const paused = executor.pause(() => Promise.reject(tracker.applied)).catch((applied: unknown) => applied)
+  void executor.push(remote(2))
+  await settleTasks()
+  deepEqual(take(), ['busy', 'send 1: 1'])
+  await workerDone()
+  deepEqual([await paused, take()], [1, ['applied 1', 'idle', 'busy', 'send 2: 2']])
 })
 
 test('a speculatively applied transaction commits once all earlier entries are applied', async () => {

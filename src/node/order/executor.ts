@@ -71,8 +71,8 @@ export type DiagnosticApply = 'sql' | 'sql_unmerged'
 
 /** Labels the records in this server's WAL, so that a change stream can identify them (features/slots). */
 export interface Labeller {
-  /** Receives each entry with a committed record, before anything of it is sent to the server. */
-  see(certified: CertifiedEntry): void
+  /** Receives an entry before anything of it is sent to the server. @param records its committed records that have changes */
+  see(certified: CertifiedEntry, records: readonly WritesetRecord[]): void
   readonly labelOf: LabelOf
   /** Writes the labels of a local group. Its backends commit afterwards. */
   announce(certified: CertifiedEntry): Promise<unknown> | undefined
@@ -110,13 +110,13 @@ export interface Executor {
    */
   heartbeat(): void
   /**
-   * Runs `work` when all entries before `position` are applied, and executes nothing until it has resolved. Call it at
-   * most once for an entry, before the entry is pushed. `work` must not reject, and must not wait long for a lock.
+   * Runs `work` between two entries, when all earlier ones are applied, and executes nothing until it has settled. `work`
+   * must not wait long for a lock.
+   * @param before the position of the later entry, which must not have been pushed yet. By default, it is the next one.
    */
-  pauseBefore(position: Position, work: () => Promise<void>): void
-  /** Like {@link pauseBefore}, for the next entry whatever its position. `work` may reject. */
-  pause<Result>(work: () => Promise<Result>): Promise<Result>
-  labeller: Labeller | undefined
+  readonly pause: <Result>(work: () => Promise<Result>, before?: Position) => Promise<Result>
+  readonly labelOf: LabelOf
+  readonly setLabeller: (labeller: Labeller | undefined) => void
   close(): void
   readonly queued: number
   /** The total size of the entries that have been read but not yet applied. */
@@ -132,9 +132,9 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
   /** The only target whose worker may have batches in flight. Set when `run` starts. */
   let current: ApplyTarget
   const queue: CertifiedEntry[] = []
-  const pauses = new Map<Position, () => Promise<void>>()
-  const nextPauses: (() => Promise<void>)[] = []
-  const labelOf: LabelOf = (record) => executor.labeller?.labelOf(record)
+  const pauses: { readonly before: Position | undefined; readonly run: () => Promise<void> }[] = []
+  let labeller: Labeller | undefined
+  const labelOf: LabelOf = (record) => labeller?.labelOf(record)
   let queuedBytes = 0
   let wake: PromiseWithResolvers<void> | undefined
   let queueSpace: PromiseWithResolvers<void> | undefined
@@ -157,7 +157,7 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
     const certified = queue.shift()
     assert(certified !== undefined, 'the queue is not empty when an entry is removed')
     queuedBytes -= certified.byteLength
-    if (certified.committed.length > 0) executor.labeller?.see(certified)
+    labeller?.see(certified, changesOf(recordsOf(certified)))
     if (queueSpace !== undefined && queuedBytes < queueBytesMax / 2 && queue.length < queueEntriesMax / 2) {
       queueSpace.resolve()
       queueSpace = undefined
@@ -243,7 +243,7 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
    */
   const executeOwn = async (certified: CertifiedEntry, own: readonly Pending[]): Promise<void> => {
     await drain()
-    const announcing = executor.labeller?.announce(certified)
+    const announcing = labeller?.announce(certified)
     if (announcing !== undefined) await announcing
     const pendings = certified.committed.map((i) => own[i] as Pending)
     committing = certified.position
@@ -307,6 +307,9 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
   const destination = (certified: CertifiedEntry): DatabaseId | undefined =>
     certified.committed.length === 0 ? undefined : databaseOf(certified.entry)
 
+  /** Returns the index of the first pause that precedes the next entry, or -1. */
+  const findDuePause = (): number => pauses.findIndex(({ before }) => before === undefined || before === queue[0]?.position)
+
   /** Dequeues the entries that can be applied as one transaction. */
   const takeMerged = (
     fits: (certified: CertifiedEntry) => boolean,
@@ -317,7 +320,7 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
     let count = 0
     let notified = false
     while (queue[0] !== undefined && fits(queue[0]) && count < positionsMax && bytes < batchBytesMax) {
-      if (pauses.has(queue[0].position)) break
+      if (last !== undefined && findDuePause() >= 0) break
       const to = destination(queue[0])
       if (to !== undefined && options.targetOf(to) !== current) break
       const notifying = notifies(queue[0])
@@ -381,12 +384,6 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
   const step = async (): Promise<void> => {
     const next = queue[0]
     assert(next !== undefined, 'a step has an entry')
-    const pause = pauses.get(next.position)
-    if (pause !== undefined) {
-      pauses.delete(next.position)
-      await drain()
-      return pause()
-    }
     if (isForWorker(next)) return executeByWorker()
     if (isMergeable(next)) return executeBySql()
     shift()
@@ -397,8 +394,9 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
     tracker.complete(next.position)
   }
 
-  const executor: Executor = {
-    labeller: undefined,
+  return {
+    labelOf,
+    setLabeller: (next) => void (labeller = next),
     push(certified) {
       queue.push(certified)
       queuedBytes += certified.byteLength
@@ -412,7 +410,8 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
       current = options.targetOf(firstDatabase)
       while (!closed) {
         if (heartbeatDue) sendHeartbeat()
-        if (nextPauses.length > 0) await drain().then(nextPauses.shift())
+        const due = findDuePause()
+        if (due >= 0) await drain().then(pauses.splice(due, 1)[0]?.run)
         else if (queue.length === 0) await sleep()
         else await step()
       }
@@ -421,13 +420,9 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
       heartbeatDue = true
       signal()
     },
-    pauseBefore(position, work) {
-      assert(!pauses.has(position), 'an entry has at most one pause')
-      pauses.set(position, work)
-    },
-    pause: (work) =>
+    pause: (work, before) =>
       new Promise((resolve, reject) => {
-        nextPauses.push(() => work().then(resolve, reject))
+        pauses.push({ before, run: () => work().then(resolve, reject) })
         signal()
       }),
     close() {
@@ -449,5 +444,4 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
       return applying
     },
   }
-  return executor
 }

@@ -20,13 +20,13 @@ import { AllwriteError, assert } from '../../core/errors.ts'
 import { nodeName, position as toPosition, type Incarnation, type NodeId, type Position } from '../../core/ids.ts'
 import type { ChunkedChanges, Entry } from '../../core/writeset.ts'
 import type { Journal } from '../../journal/contract.ts'
-import type { LabelOf, ReadChunks } from '../apply/batch.ts'
+import type { ReadChunks } from '../apply/batch.ts'
 import { heartbeatBatch } from '../apply/heartbeat.ts'
 import type { XidLineage } from '../recovery/lineage.ts'
 import type { NodeNumbers } from '../util/shared-state.ts'
 import type { Participant } from '../contract.ts'
 import { createChunkTracker, readChunksOf, type ChunkTracker } from './chunk-tracker.ts'
-import { createExecutor, type Executor, type ExecutorOptions, type Labeller } from './executor.ts'
+import { createExecutor, type Executor, type ExecutorOptions } from './executor.ts'
 import { createGroupBuilder, type GroupBuilder, type GroupBuilderOptions } from './group-builder.ts'
 import { runCertificationLoop, seedCertifier, type CertifiedEntry } from './certification-loop.ts'
 import { createKeyWatch, type KeyWatch } from './key-changes.ts'
@@ -73,9 +73,8 @@ export interface OrderOptions
 export interface Order
   extends
     Pick<OrderTracker, 'applied' | 'whenApplied'>,
-    Pick<Executor, 'committing' | 'applying' | 'queued' | 'unappliedBytes' | 'heartbeat' | 'pauseBefore' | 'pause'> {
-  readonly labelOf: LabelOf
-  setLabeller(labeller: Labeller | undefined): void
+    Pick<Executor, 'committing' | 'applying' | 'queued' | 'unappliedBytes' | 'heartbeat'>,
+    Pick<Executor, 'pause' | 'labelOf' | 'setLabeller'> {
   /** The position of the last entry read from the journal. */
   readonly read: Position
   /** The fences recorded in this node's verdict log. */
@@ -281,10 +280,9 @@ export const createOrder = (options: OrderOptions): Order => {
     oldestChunk: () => chunks.oldest(),
     workerApplied: (position) => executor.applied(position),
     heartbeat: () => executor.heartbeat(),
-    pauseBefore: (position, work) => executor.pauseBefore(position, work),
-    pause: (work) => executor.pause(work),
-    labelOf: (record) => executor.labeller?.labelOf(record),
-    setLabeller: (labeller) => void (executor.labeller = labeller),
+    pause: executor.pause,
+    labelOf: executor.labelOf,
+    setLabeller: executor.setLabeller,
     startCertifying(lineage) {
       here = createLocalRecords({ node, incarnation, lineage, committed: options.committed })
       const fenced = groups.fence()

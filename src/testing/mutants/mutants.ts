@@ -297,7 +297,7 @@ export const mutants: readonly Mutant[] = [
   {
     name: 'a node that was paused reads on without catching up',
     file: 'node/api/pause-watch.js',
-    original: 'paused = true;',
+    original: 'pauses += 1;',
     replacement: '',
     caughtBy: {
       kind: 'test',

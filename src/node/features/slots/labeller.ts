@@ -108,14 +108,9 @@ export class CommitLabeller implements Labeller {
     return open && (open.connections ??= connect(open.host))
   }
 
-  see(certified: CertifiedEntry): void {
-    const { entry, position, committed } = certified
-    if (entry.kind !== 'group' || !this.#labelled.has(databaseOf(entry)) || this.#options.isBookkeeping(certified))
-      return
-    const records = committed
-      .map((index) => entry.records[index] as WritesetRecord)
-      .filter(({ changes }) => changes.kind === 'chunked' || changes.bytes.length > 0)
-    if (records.length === 0) return
+  see(certified: CertifiedEntry, records: readonly WritesetRecord[]): void {
+    const { entry, position } = certified
+    if (records.length === 0 || !this.#labelled.has(databaseOf(entry)) || this.#options.isBookkeeping(certified)) return
     for (const label of labelRecords(position, records, Math.round(this.#node.wallClock())))
       this.#labels.set(records[label.rank] as WritesetRecord, label)
     this.raise(lsnAfter(position))

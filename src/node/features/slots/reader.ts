@@ -10,6 +10,7 @@ import { randomBytes } from 'node:crypto'
 import { AllwriteError } from '../../../core/errors.ts'
 import { quoteIdentifier, quoteString } from '../../../core/quote.ts'
 import { withAgentPassword, type ClusterSecrets } from '../../../core/secrets.ts'
+import { timeLimit } from '../../../journal/cancel.ts'
 import { createMessageSplitter, standbyStatusUpdate } from '../../../wire/pgoutput/copy-stream.ts'
 import { typeByte } from '../../../wire/pgwire/frames.ts'
 import { frame, query } from '../../../wire/pgwire/messages.ts'
@@ -65,26 +66,18 @@ const unavailable = ({ node }: Source, cause?: unknown): AllwriteError =>
 
 async function connectTo({ lease: { source }, database, settings, secrets, signal }: ReaderOptions) {
   const output = Object.entries(JSON.parse(Buffer.from(settings, 'hex').toString()) as Record<string, string>)
-  const login = new AbortController()
-  const abort = (): void => login.abort()
-  const timer = setTimeout(abort, loginMsMax)
-  signal.addEventListener('abort', abort)
-  try {
-    return await withAgentPassword(secrets, (password) =>
-      connectBackend({
-        socketPath: source.socketPath,
-        user: agentRole,
-        database,
-        credentials: { kind: 'password', password },
-        // The client's backpressure must not time the server out. The maximum is faster than no timeout (capture.ts).
-        settings: [...captureSettings, ...output, ['wal_sender_timeout', '2147483647']],
-        signal: login.signal,
-      }),
-    )
-  } finally {
-    clearTimeout(timer)
-    signal.removeEventListener('abort', abort)
-  }
+  using login = timeLimit(signal, loginMsMax)
+  return await withAgentPassword(secrets, (password) =>
+    connectBackend({
+      socketPath: source.socketPath,
+      user: agentRole,
+      database,
+      credentials: { kind: 'password', password },
+      // The client's backpressure must not time the server out. The maximum is faster than no timeout (capture.ts).
+      settings: [...captureSettings, ...output, ['wal_sender_timeout', '2147483647']],
+      signal: login.signal,
+    }),
+  )
 }
 
 /** Yields the events of each piece that the server sends. The first yield shows that the stream has started. */

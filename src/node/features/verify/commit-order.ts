@@ -30,7 +30,7 @@ export interface CommitOrder {
 const ignore = (): void => undefined
 
 export const watchCommitOrder = (
-  order: Pick<Order, 'watch' | 'pauseBefore' | 'applied' | 'whenApplied'>,
+  order: Pick<Order, 'watch' | 'pause' | 'applied' | 'whenApplied'>,
 ): CommitOrder => {
   const pauses = new Map<string, (position: Position) => Promise<void>>()
   let trackers = 0
@@ -40,14 +40,14 @@ export const watchCommitOrder = (
   order.watch(({ entry, position, committed }) => {
     if (trackers === 0) return
     if (entry.kind === 'group' && committed.some((index) => entry.records[index]?.schemaChange)) {
-      order.pauseBefore(position, () => {
+      void order.pause(() => {
         latestDdl = position
         return planning
-      })
+      }, position)
     }
     const message = entry.kind === 'note' ? verifyCodec.decode(entry) : undefined
     if (message?.say === 'pause' && pauses.has(message.id))
-      order.pauseBefore(position, async () => pauses.get(message.id)?.(position))
+      void order.pause(async () => pauses.get(message.id)?.(position), position)
   })
 
   return {
