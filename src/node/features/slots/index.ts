@@ -3,7 +3,7 @@
  * on a replication connection. On a node's port, the same commands concern that server's own slots.
  *
  * A slot is a replicated row with its confirmed LSN (table.ts). That LSN names a place in the journal (labels.ts). Every node
- * keeps a copy of the slot in its server (keeper.ts), and labels the records in its WAL (labeller.ts). A reader can
+ * keeps a copy of the slot in its server (manager.ts), and labels the records in its WAL (labeller.ts). A reader can
  * therefore decode any node's WAL (reader.ts), and show the same stream (translator.ts).
  *
  * @module
@@ -21,7 +21,7 @@ import {
   type ServingHost,
 } from '../../feature-api.ts'
 import { slotService } from './contract.ts'
-import { SlotKeeper } from './keeper.ts'
+import { SlotManager } from './manager.ts'
 import { SlotOperations } from './operations.ts'
 import { SlotCommands } from './replication.ts'
 import { SqlCalls, type SqlCall } from './sql-calls.ts'
@@ -58,10 +58,10 @@ async function executeCall(callers: Callers, { role, words: [pid, call = ''] }: 
   }
 }
 
-async function serve(host: ServingHost, keeper: SlotKeeper, state: SlotState, callers: Callers): Promise<ServingHooks> {
-  if (host.database === firstDatabase) await keeper.serveFirstDatabase(host)
-  const service = new SlotOperations(host, keeper).service(() => state.publish())
-  const calls = new SqlCalls(host, keeper, state, service)
+async function serve(host: ServingHost, manager: SlotManager, state: SlotState, callers: Callers): Promise<ServingHooks> {
+  if (host.database === firstDatabase) await manager.serveFirstDatabase(host)
+  const service = new SlotOperations(host, manager).service(() => state.publish())
+  const calls = new SqlCalls(host, manager, state, service)
   return {
     service: slotService.provide(service),
     upcalls({ pid }) {
@@ -86,20 +86,20 @@ export const slots: Feature = {
     ...['', '_insert', '_flush'].map((kind) => sqlFile('features/slots/current-lsn.sql', { kind })),
   ].join(''),
   start(node) {
-    const keeper: SlotKeeper = new SlotKeeper(node, () => state.followSlots())
-    const state = new SlotState(node, keeper)
+    const manager: SlotManager = new SlotManager(node, () => state.followSlots())
+    const state = new SlotState(node, manager)
     const callers: Callers = new Map()
     node.peers.handle(request, (body) => executeCall(callers, body as BackendRequest))
     return {
       monitor: () => ({
-        poll: async () => keeper.poll(),
-        status: () => (keeper.slots.length === 0 ? {} : { slots: state.status() }),
+        poll: async () => manager.poll(),
+        status: () => (manager.slots.length === 0 ? {} : { slots: state.status() }),
       }),
       open(host) {
-        keeper.labeller.open(host)
+        manager.labeller.open(host)
         return {
-          startCommands: async (resumed) => (resumed && host.database === firstDatabase ? keeper.resume() : undefined),
-          serve: (serving) => serve(serving, keeper, state, callers),
+          startCommands: async (resumed) => (resumed && host.database === firstDatabase ? manager.resume() : undefined),
+          serve: (serving) => serve(serving, manager, state, callers),
         }
       },
     }

@@ -22,7 +22,7 @@ import {
   type Source,
 } from './contract.ts'
 import { dialectOf } from './dialects.ts'
-import type { SlotKeeper, SurveyResult } from './keeper.ts'
+import type { SlotManager, SurveyResult } from './manager.ts'
 import { greatest, lsnAfter, positionBefore } from './labels.ts'
 
 const lostError = ({ name }: Slot) =>
@@ -56,13 +56,13 @@ function checkCreation({ name, plugin }: Creation, clusterVersion: number): void
 
 export class SlotOperations {
   readonly #host: ServingHost
-  readonly #keeper: SlotKeeper
+  readonly #manager: SlotManager
   /** The connections that hold exported snapshots, by the PID of their client's backend. */
   readonly #exporters = new Map<number, pg.Client>()
 
-  constructor(host: ServingHost, keeper: SlotKeeper) {
+  constructor(host: ServingHost, manager: SlotManager) {
     this.#host = host
-    this.#keeper = keeper
+    this.#manager = manager
   }
 
   /** @param publish see {@link SlotService.publish} */
@@ -71,12 +71,12 @@ export class SlotOperations {
       publish,
       has: async (name) => (await this.#find(name)) !== undefined,
       currentLsn: () =>
-        this.#keeper.slots.length > 0 ? this.#keeper.labeller.current : lsnAfter(this.#host.order.applied),
+        this.#manager.slots.length > 0 ? this.#manager.labeller.current : lsnAfter(this.#host.order.applied),
       create: (pid, creation) => this.#create(pid, creation),
       drop: (pid, name) => this.#drop(pid, name),
       acquire: (pid, name, start) => this.#acquire(pid, name, start),
       confirm: (pid, lsn) => this.#confirm(pid, lsn),
-      discard: async ({ node, copy }: Source) => void (await this.#keeper.survey({ discard: { node, copy } })),
+      discard: async ({ node, copy }: Source) => void (await this.#manager.survey({ discard: { node, copy } })),
       release: (pid) => this.#release(pid),
       leave: (pid) => this.#leave(pid),
     }
@@ -84,23 +84,23 @@ export class SlotOperations {
 
   async #find(name: string): Promise<Slot | undefined> {
     await this.#host.catchUp()
-    await this.#keeper.sync(true)
-    return this.#keeper.slots.find((slot) => slot.name === name)
+    await this.#manager.sync(true)
+    return this.#manager.slots.find((slot) => slot.name === name)
   }
 
   async #create(pid: number, creation: Creation): ReturnType<SlotService['create']> {
-    const [host, keeper] = [this.#host, this.#keeper]
+    const [host, manager] = [this.#host, this.#manager]
     const { name, plugin, isTemporary, exportsSnapshot } = creation
     checkCreation(creation, host.clusterVersion())
     const nodeSlots = await host.query('SELECT FROM pg_get_replication_slots() WHERE slot_name = $1', [name])
     if (nodeSlots.length > 0 || (await this.#find(name)) !== undefined) throw existsError(name)
-    if (keeper.slots.length >= userSlotsMax)
+    if (manager.slots.length >= userSlotsMax)
       throw slotError('53400', 'all replication slots are in use', undefined, `A cluster allows ${userSlotsMax} slots.`)
     const expect = { id: randomBytes(8).toString('hex'), database: host.database }
-    await keeper.expect(expect)
-    if (keeper.copies.of(expect.id) === undefined)
+    await manager.expect(expect)
+    if (manager.copies.of(expect.id) === undefined)
       throw slotError('53000', `could not create replication slot "${name}"`, "The agent's log has the cause.")
-    const { reports } = isTemporary ? { reports: [] } : await keeper.survey({ expect })
+    const { reports } = isTemporary ? { reports: [] } : await manager.survey({ expect })
     // The slot starts after all copies, so that each of them can serve it.
     const starts = reports.flatMap(({ copies }) => copies.filter(({ id }) => id === expect.id))
     await host.order.whenApplied(positionBefore(greatest(0n, ...starts.map(({ from }) => parseLsn(from)))), host.signal)
@@ -110,10 +110,10 @@ export class SlotOperations {
       snapshot: (await exporter?.('SELECT pg_export_snapshot() AS id'))?.[0]?.['id'] ?? undefined,
     }))
     const slot: Slot = { ...expect, name, plugin, confirmed: created.lsn, isLost: false }
-    if (!isTemporary && !(await keeper.table.insert(slot))) throw existsError(name)
-    if (isTemporary) keeper.temporary.set(slot.id, { ...slot, ownerPid: pid })
+    if (!isTemporary && !(await manager.table.insert(slot))) throw existsError(name)
+    if (isTemporary) manager.temporary.set(slot.id, { ...slot, ownerPid: pid })
     if (!host.clients.has(pid)) this.#leave(pid)
-    await keeper.sync()
+    await manager.sync()
     return created
   }
 
@@ -126,7 +126,7 @@ export class SlotOperations {
 
   /** Takes the lease. If this fails, the backend has none. */
   async #lease(pid: number, name: string, wantsProgress: boolean): Promise<readonly [Slot, SurveyResult]> {
-    const { leases } = this.#keeper
+    const { leases } = this.#manager
     const missing = slotError('42704', `replication slot "${name}" does not exist`)
     const slot = await this.#find(name)
     if (slot === undefined) throw missing
@@ -135,7 +135,7 @@ export class SlotOperations {
     if (local !== pid) throw inUse(this.#host.pids.clusterPid(local))
     leases.set(pid, slot.id)
     try {
-      const result = await this.#keeper.survey({ wantsProgress })
+      const result = await this.#manager.survey({ wantsProgress })
       const holder = result.reports
         .slice(1)
         .flatMap(({ holders }) => holders)
@@ -152,21 +152,21 @@ export class SlotOperations {
   }
 
   async #acquire(pid: number, name: string, start: bigint): Promise<Lease> {
-    const keeper = this.#keeper
+    const manager = this.#manager
     await this.#host.catchUp()
-    const { current } = keeper.labeller
+    const { current } = manager.labeller
     const [slot, result] = await this.#lease(pid, name, true)
     try {
       if (slot.database !== this.#host.database)
         throw slotError('55000', `replication slot "${name}" was not created in this database`)
       if (slot.isLost) throw lostError(slot)
-      if (start > greatest(lsnAfter(this.#host.order.read), keeper.labeller.current))
+      if (start > greatest(lsnAfter(this.#host.order.read), manager.labeller.current))
         throw slotError(
           '55000',
           `requested starting point ${formatLsn(start)} is ahead of the cluster`,
           'The LSN is from another server, or from commits that the cluster has lost.',
         )
-      const source = keeper.sourceOf(result, slot, greatest(start, slot.confirmed))
+      const source = manager.sourceOf(result, slot, greatest(start, slot.confirmed))
       if (source !== undefined) return { slot, source, current }
       if (result.missing.length === 0) throw lostError(slot)
       throw slotError(
@@ -175,42 +175,42 @@ export class SlotOperations {
         `These nodes did not respond: ${result.missing.map((node) => `n${node}`).join(', ')}.`,
       )
     } catch (error) {
-      keeper.leases.delete(pid)
+      manager.leases.delete(pid)
       throw error
     }
   }
 
   async #confirm(pid: number, lsn: bigint): Promise<void> {
-    const keeper = this.#keeper
-    const slot = keeper.slots.find(({ id }) => id === keeper.leases.get(pid))
+    const manager = this.#manager
+    const slot = manager.slots.find(({ id }) => id === manager.leases.get(pid))
     if (slot === undefined) throw slotError('42704', 'the replication slot has been dropped')
     if (lsn <= slot.confirmed) return
-    if (slot.ownerPid === undefined) await keeper.table.confirm(slot, lsn)
-    else keeper.temporary.set(slot.id, { ...slot, confirmed: lsn })
+    if (slot.ownerPid === undefined) await manager.table.confirm(slot, lsn)
+    else manager.temporary.set(slot.id, { ...slot, confirmed: lsn })
   }
 
   async #drop(pid: number, name: string): Promise<void> {
-    const keeper = this.#keeper
+    const manager = this.#manager
     const [{ id }] = await this.#lease(pid, name, false)
     try {
-      if (!keeper.temporary.delete(id)) await keeper.table.delete(id)
-      await keeper.sync()
+      if (!manager.temporary.delete(id)) await manager.table.delete(id)
+      await manager.sync()
     } finally {
-      keeper.leases.delete(pid)
+      manager.leases.delete(pid)
     }
   }
 
   #release(pid: number): void {
-    this.#keeper.leases.delete(pid)
+    this.#manager.leases.delete(pid)
     void this.#exporters.get(pid)?.end()
     this.#exporters.delete(pid)
   }
 
   #leave(pid: number): void {
-    const { temporary } = this.#keeper
+    const { temporary } = this.#manager
     this.#release(pid)
     const own = [...temporary.values()].filter(({ ownerPid }) => ownerPid === pid)
     for (const { id } of own) temporary.delete(id)
-    if (own.length > 0) this.#keeper.syncLater()
+    if (own.length > 0) this.#manager.syncLater()
   }
 }

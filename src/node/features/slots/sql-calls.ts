@@ -8,7 +8,7 @@ import { AllwriteError } from '../../../core/errors.ts'
 import { formatLsn, parseLsn } from '../../../core/ids.ts'
 import { hiddenMessagePrefix, type ServingHost } from '../../feature-api.ts'
 import { slotError, type SlotService } from './contract.ts'
-import type { SlotKeeper } from './keeper.ts'
+import type { SlotManager } from './manager.ts'
 import { formatLabel, greatest, least } from './labels.ts'
 import { readChanges, type ReadEvent } from './reader.ts'
 import type { SlotState } from './state.ts'
@@ -80,21 +80,21 @@ const endedError = (): AllwriteError => new AllwriteError('cancelled', 'the stat
 
 export class SqlCalls {
   readonly #host: ServingHost
-  readonly #keeper: SlotKeeper
+  readonly #manager: SlotManager
   readonly #state: SlotState
   readonly #service: SlotService
   /** The unfinished reads, by PID. */
   readonly #cursors = new Map<number, Cursor>()
 
-  constructor(host: ServingHost, keeper: SlotKeeper, state: SlotState, service: SlotService) {
+  constructor(host: ServingHost, manager: SlotManager, state: SlotState, service: SlotService) {
     this.#host = host
-    this.#keeper = keeper
+    this.#manager = manager
     this.#state = state
     this.#service = service
   }
 
   async execute(pid: number, request: SqlCall): Promise<unknown> {
-    const [keeper, service] = [this.#keeper, this.#service]
+    const [manager, service] = [this.#manager, this.#service]
     const isPooled = this.#host.clients.get(pid)?.isPooled === true
     if (request.call === 'message') await this.#journalMessage(request.prefix, request.content)
     if (!isPooled) return null
@@ -102,9 +102,9 @@ export class SqlCalls {
     switch (request.call) {
       case 'current':
       case 'message':
-        return formatLsn(keeper.labeller.current)
+        return formatLsn(manager.labeller.current)
       case 'list':
-        return this.#state.describe((await keeper.survey()).reports)
+        return this.#state.describe((await manager.survey()).reports)
       case 'create': {
         const { slot: name, plugin, temporary: isTemporary } = request
         return formatLsn((await service.create(pid, { name, plugin, isTemporary, exportsSnapshot: false })).lsn)
@@ -136,8 +136,8 @@ export class SqlCalls {
   /** A non-transactional message has no place in the commit order, so it gets a transaction of its own. */
   async #journalMessage(prefix: string, content: string): Promise<void> {
     const { internal, database } = this.#host
-    if (!this.#keeper.slots.some((slot) => slot.database === database && !slot.isLost)) return
-    const label = formatLabel(this.#keeper.labeller.token, {
+    if (!this.#manager.slots.some((slot) => slot.database === database && !slot.isLost)) return
+    const label = formatLabel(this.#manager.labeller.token, {
       kind: 'message',
       prefix: Buffer.from(prefix),
       content: Buffer.from(content, 'hex'),

@@ -13,27 +13,27 @@ import type { SlotStatus } from '../../../core/slot-status.ts'
 import { ensureOwned, serverIdentity } from '../../../postgres/index.ts'
 import { replaceFileSync } from '../../../wire/durable-file.ts'
 import type { NodeServices } from '../../feature-api.ts'
-import type { NodeReport, SlotKeeper } from './keeper.ts'
+import type { NodeReport, SlotManager } from './manager.ts'
 import { positionBefore } from './labels.ts'
 
 export const stateFileName = 'slots.json'
 
 export class SlotState {
   readonly #node: NodeServices
-  readonly #keeper: SlotKeeper
+  readonly #manager: SlotManager
   readonly #path: string
   #hasFile = false
 
-  constructor(node: NodeServices, keeper: SlotKeeper) {
+  constructor(node: NodeServices, manager: SlotManager) {
     this.#node = node
-    this.#keeper = keeper
+    this.#manager = manager
     this.#path = join(dirname(node.server.socketPath), stateFileName)
     rmSync(this.#path, { force: true })
   }
 
   /** Creates or removes the file. */
   followSlots(): void {
-    const hasSlots = this.#keeper.slots.length > 0
+    const hasSlots = this.#manager.slots.length > 0
     if (hasSlots === this.#hasFile) return
     if (hasSlots) this.#write([])
     else rmSync(this.#path, { force: true })
@@ -41,15 +41,15 @@ export class SlotState {
   }
 
   async publish(): Promise<void> {
-    await this.#keeper.sync()
+    await this.#manager.sync()
     if (!this.#hasFile) return
-    const { reports } = await this.#keeper.survey()
-    if (this.#keeper.slots.length > 0) this.#write(reports)
+    const { reports } = await this.#manager.survey()
+    if (this.#manager.slots.length > 0) this.#write(reports)
   }
 
   /** @param reports those of the nodes whose leases count */
   describe(reports: readonly NodeReport[]): object {
-    const { labeller, slots } = this.#keeper
+    const { labeller, slots } = this.#manager
     const holders = reports.flatMap((report) => report.holders)
     return {
       current: formatLsn(labeller.current),
@@ -66,7 +66,7 @@ export class SlotState {
   }
 
   status(): SlotStatus[] {
-    const { labeller, copies, leases, slots } = this.#keeper
+    const { labeller, copies, leases, slots } = this.#manager
     const leased = new Set(leases.values())
     return slots.map(({ id, name, database, confirmed, isLost }) => {
       const retainedBytes = copies.of(id)?.retainedBytes ?? 0

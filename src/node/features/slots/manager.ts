@@ -56,7 +56,7 @@ export interface SurveyResult {
   readonly missing: readonly number[]
 }
 
-export class SlotKeeper {
+export class SlotManager {
   readonly labeller: CommitLabeller
   readonly copies: Copies
   /** By ID. */
@@ -105,7 +105,7 @@ export class SlotKeeper {
 
   /** Reads the table as far as this node has certified it, and creates and drops copies. */
   sync(isForced = false): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#enqueue(async () => {
       await this.table.refresh(isForced)
       for (const { confirmed } of this.slots) this.labeller.raise(confirmed)
       // A restore also runs a node, but never serves. Its data must have no slot.
@@ -170,7 +170,7 @@ export class SlotKeeper {
       // The copy may be dropped meanwhile.
       if (copy !== undefined) await copies.advance(copy, confirmed).catch((error: unknown) => this.#warn(error))
     }
-    await this.#inTurn(() => this.#enforceLimit())
+    await this.#enqueue(() => this.#enforceLimit())
     await this.table.deleteOrphans()
     const slots = this.table.slots.filter(({ isLost }) => !isLost)
     const result = await this.survey()
@@ -220,7 +220,7 @@ export class SlotKeeper {
     const { copies, labeller } = this
     await order.whenApplied(toPosition(position), signal)
     const discarded = copies.all.find(({ name }) => node === discard?.node && name === discard.copy)
-    if (discarded !== undefined) await this.#inTurn(() => copies.drop(discarded))
+    if (discarded !== undefined) await this.#enqueue(() => copies.drop(discarded))
     await (expect === undefined ? this.sync() : this.expect(expect))
     labeller.raise(parseLsn(current))
     if (wantsProgress === true) labeller.reportProgress(true)
@@ -235,7 +235,7 @@ export class SlotKeeper {
     }
   }
 
-  #inTurn(work: () => Promise<void>): Promise<void> {
+  #enqueue(work: () => Promise<void>): Promise<void> {
     const done = this.#queue.then(work)
     this.#queue = done.catch(() => undefined)
     return done
