@@ -15,7 +15,7 @@ import type { WrittenTables } from '../../core/writeset.ts'
 import type { Relation, Value } from '../../wire/pgoutput/messages.ts'
 import { nameHash } from '../capture/key-plan.ts'
 import { isPartition, type RelationCatalog } from '../catalog/relations.ts'
-import { rowLiteral } from './sql-applier/bulk-changes.ts'
+import { keyMatchSql, rowLiteral } from './sql-applier/bulk-changes.ts'
 import { quotedElement } from './sql-applier/row-search.ts'
 import { keyColumns, sameValue, tableOf, type SqlStatement } from './sql-applier/row-sql.ts'
 import type { ChangeStep, InsertStep } from './sql-applier/steps.ts'
@@ -103,9 +103,7 @@ const byKey = (
   after: readonly RootRow[],
 ): Finding => {
   const isKey = new Set(keyColumns(relation, keys).map(({ column }) => column.name))
-  const same = columns.flatMap((name, i) =>
-    isKey.has(name) ? [`o.${quoteIdentifier(name)} OPERATOR(pg_catalog.=) n.b${i}`] : [],
-  )
+  const same = columns.flatMap((name, i) => (isKey.has(name) ? [keyMatchSql(quoteIdentifier(name), `b${i}`)] : []))
   return {
     type: table,
     names: columns.map((_, i) => `b${i}`).join(', '),

@@ -13,6 +13,16 @@ import { defaultOriginSession, type OriginSession, type Settings } from './steps
 const sessionSettings = 'SET default_transaction_read_only = off'
 const restoreSettings = `RESET ALL; ${sessionSettings}`
 
+/**
+ * The planner chooses the plan with the fewest disabled nodes, whatever it costs. A bitmap scan or a TID scan needs a value
+ * from the list of rows, so with only these the list is the outer side of a nested loop.
+ */
+const plannerSql = (byIndex: boolean): string =>
+  [
+    ...['nestloop', 'bitmapscan', 'tidscan'].map((node) => `SET LOCAL enable_${node} = on`),
+    ...['hashjoin', 'mergejoin', 'seqscan', 'indexscan'].map((node) => `SET LOCAL enable_${node} = ${!byIndex}`),
+  ].join('; ')
+
 export interface ApplySession {
   /** Begins a transaction with the default apply settings. @param last statements to run in the same round trip */
   begin(first: string, ...last: readonly string[]): Promise<void>
@@ -35,7 +45,10 @@ export interface ApplySession {
   useDefaultSettings(): Promise<void>
   /** Switches to the default search_path, under which the stream names objects, or back to the origin session's. */
   useDefaultPath(wanted: boolean): Promise<void>
-  /** Forces index lookups for multi-row changes. A table scan per statement would get slower as the table grows. */
+  /**
+   * Makes a multi-row change look up its rows one by one, in the order of its list. A change stream then has the origin's
+   * order (ADR 120). Also, a table scan per statement would get slower as the table grows.
+   */
   joinByIndex(wanted: boolean): Promise<void>
   /** Notes that code of ordinary roles is about to run. It may change settings, even beyond the transaction. */
   taint(): void
@@ -119,8 +132,7 @@ export const openApplySession = async (client: pg.Client): Promise<ApplySession>
     useDefaultSettings: () => use(customSettings),
     async joinByIndex(wanted) {
       if (wanted === byIndex) return
-      const others = wanted ? 'off' : 'on'
-      await client.query(`SET LOCAL enable_hashjoin = ${others}; SET LOCAL enable_mergejoin = ${others}`)
+      await client.query(plannerSql(wanted))
       byIndex = wanted
     },
     taint: () => void (tainted = true),

@@ -30,7 +30,7 @@ const step = (change: RowChange, relation = t): ChangeStep => ({
 
 test('updates of different rows of one table become one statement, with values parsed by the table’s row type', () => {
   deepEqual(bulkChangesSql([step(update('1', 'a"b')), step(update('2', null)), step(update('3', ''))]), {
-    text: `UPDATE ONLY "public"."t" AS o SET "v" = n."v" FROM pg_catalog.unnest($1::"public"."t"[]) AS n WHERE o."id" OPERATOR(pg_catalog.=) n."id"`,
+    text: `UPDATE ONLY "public"."t" AS o SET "v" = n."v" FROM pg_catalog.unnest($1::"public"."t"[]) AS n WHERE o."id" OPERATOR(pg_catalog.=) n."id" AND o."id" OPERATOR(pg_catalog.>=) n."id"`,
     values: [String.raw`{"(1,\"a\\\"b\")","(2,)","(3,\"\")"}`],
   })
 })

@@ -114,6 +114,13 @@ const keysSql = (relation: Relation, rows: readonly (readonly Value[])[]): SqlSt
   }
 }
 
+/**
+ * Joins a key column of table `o` with a column of list `n`. If the statistics show only one row, the equality alone does
+ * not count as selective, and the planner offers no bitmap scan (`joinByIndex`).
+ */
+export const keyMatchSql = (column: string, given: string): string =>
+  `o.${column} OPERATOR(pg_catalog.=) n.${given} AND o.${column} OPERATOR(pg_catalog.>=) n.${given}`
+
 /** @param alike changes of the same table and kind */
 export const bulkChangesSql = (alike: readonly ChangeStep[]): SqlStatement | undefined => {
   const [first] = alike
@@ -123,7 +130,7 @@ export const bulkChangesSql = (alike: readonly ChangeStep[]): SqlStatement | und
   const names = relation.columns.map(({ name }) => quoteIdentifier(name))
   const same = names
     .filter((_, i) => relation.columns[i]?.key === true)
-    .map((name) => `o.${name} OPERATOR(pg_catalog.=) n.${name}`)
+    .map((name) => keyMatchSql(name, name))
     .join(' AND ')
   const rows = alike.map((step) => (step.change.kind === 'delete' ? step.change.old : step.change.new))
   if (change.kind === 'delete') {

@@ -20,7 +20,7 @@ const isPart = (change: RowChange, kind: RowChange['kind'], wholeRows: boolean):
   (change.kind === 'delete' || (change.kind === 'update' && wholeRows && !change.new.includes(undefined)))
 
 const deleteSql = (table: string): string =>
-  `DELETE FROM ONLY ${table} WHERE ctid OPERATOR(pg_catalog.=) ANY ($1::pg_catalog.tid[])`
+  `DELETE FROM ONLY ${table} AS o USING pg_catalog.unnest($1::pg_catalog.tid[]) AS n (place) WHERE o.ctid OPERATOR(pg_catalog.=) n.place`
 
 const updateSql = (table: string, { relation }: ChangeStep): string => {
   const columns = relation.columns.map(({ name }, i) => [quoteIdentifier(name), `v${i}`] as const)
