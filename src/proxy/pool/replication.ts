@@ -7,6 +7,7 @@
 import type { Socket } from 'node:net'
 import { AllwriteError } from '../../core/errors.ts'
 import type { NodeLogin } from '../../login/node-login.ts'
+import { takeAgentGreeting } from '../../wire/pgwire/agent-greeting.ts'
 import type { EndpointRoutes, Target } from '../contract.ts'
 import { NoNodeError } from './connections/connections.ts'
 
@@ -14,22 +15,39 @@ export interface NodeConnection extends NodeLogin {
   readonly target: Target
 }
 
-/** Tries the preferred node, and then the others. @throws NoNodeError, or a node's refusal of this client */
+const notUpgradedError = (): AllwriteError =>
+  new AllwriteError(
+    'unsupported',
+    'cannot open a replication connection through an endpoint before the upgrade has finished',
+    {
+      hint: "Finish the upgrade, or connect to a node's port.",
+    },
+  )
+
+/**
+ * Tries the preferred node, and then the others. It skips a node of release 0.5.0, which would create a slot of its own.
+ * @throws NoNodeError; AllwriteError 0A000 if only such nodes respond; a node's refusal of this client
+ */
 export async function connectForReplication(
   routes: EndpointRoutes,
   preferred: Target | undefined,
   login: (target: Target) => Promise<NodeLogin>,
 ): Promise<NodeConnection> {
   const tried = new Set<number>()
+  let hasOldNode = false
   for (let target = preferred ?? routes.pick(tried); target !== undefined; target = routes.pick(tried)) {
     tried.add(target.node)
     try {
-      return { ...(await login(target)), target }
+      const node = await login(target)
+      const parameters = new Map(node.parameters)
+      if (takeAgentGreeting(parameters)?.reportsTraces === true) return { ...node, parameters, target }
+      hasOldNode = true
+      node.socket.destroy()
     } catch (thrown) {
       if (!(thrown instanceof AllwriteError && thrown.code === 'unavailable')) throw thrown
     }
   }
-  throw new NoNodeError(routes.refusal())
+  throw hasOldNode ? notUpgradedError() : new NoNodeError(routes.refusal())
 }
 
 /** Takes over both sockets. @param leftover what the client has sent after its login */
