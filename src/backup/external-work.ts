@@ -26,6 +26,17 @@ export const disableSubscriptions = async (node: RunningNode): Promise<readonly 
   return names.flat().map(String)
 }
 
+/** Marks all cluster slots as lost. Their consumers may have seen commits that this cluster lacks, and whose LSNs it uses again. */
+export const invalidateSlots = async (node: RunningNode): Promise<readonly string[]> => {
+  const names = await updateAll(node, {
+    table: 'allwrite.slot',
+    set: 'is_lost = true',
+    where: 'NOT is_lost',
+    result: 'array_agg(name::text ORDER BY name)',
+  })
+  return names.flat().map(String)
+}
+
 /** Holds the undelivered Lambda events, which the original cluster may deliver or may have delivered. Returns their number. */
 export const holdLambdaEvents = async (node: RunningNode): Promise<number> => {
   const counts = await updateAll(node, {

@@ -21,7 +21,7 @@ import { queryOf, type LocalServer } from '../../node/server/server.ts'
 import type { Inconsistency } from '../../node/status.ts'
 import { fsyncDirectory } from '../../wire/durable-file.ts'
 import { backtrackDatabases } from '../backtrack.ts'
-import { disableSubscriptions, holdLambdaEvents } from '../external-work.ts'
+import { disableSubscriptions, holdLambdaEvents, invalidateSlots } from '../external-work.ts'
 import { readTableChecksums } from '../table-checksums.ts'
 import type { ReplayMessage, ReplayOutcome, ReplayRequest } from './messages.ts'
 
@@ -97,6 +97,8 @@ async function finish(running: RunningNode, journal: Journal, request: ReplayReq
   for (const name of await disableSubscriptions(running)) {
     onProgress(`subscription "${name}" is disabled: its slot on the publisher belongs to the original cluster`)
   }
+  for (const name of await invalidateSlots(running))
+    onProgress(`replication slot "${name}" is lost: its consumer has followed the original cluster`)
   const held = await holdLambdaEvents(running)
   if (held > 0) onProgress(`held ${held} undelivered Lambda event(s): the original cluster may deliver them`)
   await running.stop()
