@@ -184,7 +184,7 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
     sequences: `check_sequences declare_copied_bounds drawn_by enforce_range every_sequence finish_sequences forget_node
       journal_kept_positions moved_sequences open_sequences place_sequences row_draws set_node settle_sequences truncate_restarted`,
     'shared-objects': 'flag_shared_write shared_write_count',
-    slots: 'change_text finish_slot_changes output_settings slot_changes use_slot',
+    slots: 'has_temporary_slot',
     'table-locks': 'lock_elsewhere lock_for_other',
   },
   activity: { 'advisory-locks': 'advisory_lock', 'pid-registry': 'cluster_pid living_session' },
@@ -197,7 +197,7 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
   'shared-objects': { 'large-objects': 'claimed_large_object' },
   slots: { activity: 'ask_cluster has_agent' },
   subscriptions: { sequences: 'truncate_restarted' },
-  'transaction-ids': { slots: 'slot_file' },
+  'transaction-ids': { slots: 'record_snapshot slot_file' },
 }
 
 test('the SQL of a feature is used elsewhere only as listed', () => {
@@ -332,7 +332,7 @@ function functionLengths({ path, text }: Pick<Source, 'path' | 'text'>, linesMax
 }
 
 /** The known violations of two rules. Lower a number when you remove some, and never raise it. */
-const ratchets = { longFunctions: 102, wideSqlLines: 1_636 }
+const ratchets = { longFunctions: 102, wideSqlLines: 1_633 }
 
 function checkRatchet(name: keyof typeof ratchets, count: number, remedy: string): void {
   const advice = count > ratchets[name] ? remedy : `Lower ratchets.${name} to ${count}.`

@@ -35,6 +35,8 @@ const getIds = async (slot: string, table: string, rest = 'null, null'): Promise
   insertedIds([{ changes: await column(`select data from pg_logical_slot_get_changes('${slot}', ${rest})`) }], table)
 const range = (from: number, to: number): number[] => Array.from({ length: to - from + 1 }, (_, at) => from + at)
 
+const isConfirming = `select count(*) from pg_locks where not granted and locktype = 'transactionid'`
+
 const disposable = (client: pg.Client) => Object.assign(client, { [Symbol.asyncDispose]: () => client.end() })
 const open = (url: string) => connectTo(url).then(disposable)
 
@@ -66,9 +68,11 @@ test('every node shows the same transactions, LSNs and transaction IDs', { skip 
   await Promise.all(range(0, 8).map(write))
   await app.query(`begin; alter table same add column w int; insert into same values (1000); commit`)
   await app.query(`insert into same select i, repeat('x', 200) from generate_series(2000, 9999) i`)
-  await app.query(
-    `begin; create table same_copy as select id from same where id < 5; delete from same where id = 0; commit`,
-  )
+  // The other nodes apply this transaction through SQL, and combine its changes.
+  await app.query(`create table same_keyless (id int); insert into same_keyless values (1), (2), (3)`)
+  await app.query(`begin; alter table same drop column w;
+    update same set v = 'b' where id = 2; update same set v = 'a' where id = 1;
+    delete from same_keyless where id = 3; delete from same_keyless where id = 1; commit`)
 
   const streams = []
   for (const node of [1, 2, 3]) streams.push(await moveTo(node).then(() => peek('same')))
@@ -76,9 +80,9 @@ test('every node shows the same transactions, LSNs and transaction IDs', { skip 
   assert.deepEqual(streams[2], streams[0])
 
   await using consumer = consumeChanges([bench.cluster().url], 'same')
-  await until('all transactions arrive', () => consumer.transactions.length >= 9 * 25 + 3)
+  await until('all transactions arrive', () => consumer.transactions.length >= 9 * 25 + 4)
   const sizes = consumer.transactions.map(({ changes }) => changes.length)
-  assert.deepEqual(sizes, [...Array.from({ length: 9 * 25 + 1 }, () => 1), 8000, 6])
+  assert.deepEqual(sizes, [...Array.from({ length: 9 * 25 + 1 }, () => 1), 8000, 3, 4])
   for (const [id, xid] of written)
     assert.equal(consumer.transactions.find((each) => insertedIds([each], 'same')[0] === id)?.xid, Number(xid))
   assert.deepEqual(
@@ -89,6 +93,48 @@ test('every node shows the same transactions, LSNs and transaction IDs', { skip 
     ),
     ['true'],
   )
+})
+
+test(
+  'if two nodes list the changes of a transaction differently, they share no LSN of a change',
+  { skip },
+  async () => {
+    await bench.setUp(
+      'create table parted (id int, odd bool, padding char(100)) partition by list (odd)',
+      'create table parted_odd partition of parted for values in (true)',
+      'create table parted_even partition of parted for values in (false)',
+    )
+    await using _ = await openSlot('loaded')
+    await moveTo(1)
+    const load = `insert into parted select i, i % 2 = 1, 'x'::char(100) from generate_series(1, 5000) i`
+    for (const sql of ['begin', 'lock table parted', load, 'commit']) await app.query(sql)
+    const streams = []
+    for (const node of [1, 2, 3]) streams.push(await moveTo(node).then(() => peek('loaded')))
+    const [origin = [], other = []] = streams
+    assert.deepEqual(streams[2], other)
+    const lsnsOf = (rows: string[]) => rows.map((row) => row.split(' ')[0])
+    const textsOf = (rows: string[]) => rows.map((row) => row.slice(row.indexOf(' ')))
+    assert(textsOf(origin).join() !== textsOf(other).join(), 'the load is exported by partition')
+    assert.deepEqual(textsOf(origin).toSorted(), textsOf(other).toSorted())
+    assert.deepEqual(
+      [...new Set(lsnsOf(origin)).intersection(new Set(lsnsOf(other)))],
+      lsnsOf(origin).slice(-1),
+      'the commit',
+    )
+  },
+)
+
+test('every node omits a TOAST value only if the update has kept it', { skip }, async () => {
+  await bench.setUp('create table wide (id int primary key, n int, v text storage external)')
+  await using _ = await openSlot('toasted')
+  await app.query(`insert into wide select generate_series(1, 2), 0, repeat('a', 9000)`)
+  for (const ddl of ['', 'create table wide_other ();'])
+    await app.query(`begin; ${ddl} update wide set n = n + 1; update wide set v = repeat((n + 1)::text, 9000); commit`)
+  for (const node of [1, 2, 3]) {
+    await moveTo(node)
+    const values = (await peek('toasted')).flatMap((row) => /v\[text\]:'?(.)/.exec(row)?.[1] ?? [])
+    assert.equal(values.join(''), 'aauu22uu33', 'u is unchanged-toast-datum')
+  }
 })
 
 test('a client that polls by SQL gets each change once, across moves and kills', { skip }, async () => {
@@ -126,12 +172,61 @@ test('a poll that fails or times out consumes nothing', { skip }, async () => {
   ).then(disposable)
   await blocker.query('begin read write; select from allwrite.slot for update')
   const polled = column(poll, [], poller)
-  const isConfirming = `select count(*) from pg_locks where not granted and locktype = 'transactionid'`
   await until('the confirmation waits', async () => (await one(isConfirming, blocker)) === '1')
   await sendCancel(bench.cluster().url, poller)
   await blocker.query('rollback')
   assert.deepEqual(insertedIds([{ changes: await polled }], 'failing'), [0])
   assert.deepEqual(await peek('failing'), [])
+})
+
+test('a poll whose node dies fails with 08007, and is not repeated', { skip }, async () => {
+  await using _ = await openSlot('crashed')
+  await moveTo(3)
+  await app.query('insert into crashed values (1)')
+  await using poller = await open(bench.cluster().url)
+  await using blocker = await connectBypassingAgent(bench.cluster(), 3).then(disposable)
+  for (const client of [poller, blocker]) client.on('error', () => undefined)
+  await blocker.query('begin read write; select from allwrite.slot for update')
+  const outcome = outcomeOf(poller.query(`select from pg_logical_slot_get_changes('crashed', null, null)`))
+  await until('the confirmation waits', async () => (await one(isConfirming, blocker)) === '1')
+  await bench.cluster().command(['kill', 'n3'])
+  assert.equal(await outcome, '08007')
+  assert.deepEqual(await getIds('crashed', 'crashed'), [1])
+  await bench.cluster().command(['start', 'n3'])
+  await bench.serving()
+})
+
+test("a poll uses its caller's search_path", { skip }, async () => {
+  await bench.setUp(
+    'create role moody replication',
+    `create schema authorization moody; create type moody.mood as enum ('calm'); create table moods (m moody.mood)`,
+  )
+  await using _ = await openSlot('pathed')
+  await using poller = await open(bench.cluster().url)
+  await poller.query(`insert into moods values ('calm')`)
+  const change = `select data from pg_logical_slot_peek_changes('pathed', null, null) offset 1`
+  assert.equal(await one(change, poller), `table public.moods: INSERT: m[moody.mood]:'calm'`)
+  for (const setting of ['search_path = moody', 'search_path = default; set role moody']) {
+    await poller.query(`set ${setting}`)
+    assert.equal(await one(change, poller), `table public.moods: INSERT: m[mood]:'calm'`, setting)
+  }
+})
+
+test('a temporary slot pins its session, and ends with it', { skip }, async () => {
+  await bench.setUp('create table brief (id int primary key)')
+  await moveTo(1)
+  await using owner = await open(bench.cluster().url)
+  owner.on('error', () => undefined)
+  await owner.query(`select pg_create_logical_replication_slot('brief', 'test_decoding', true)`)
+  await owner.query('discard all')
+  await app.query('insert into brief values (1)')
+  const count = `select count(*) from pg_logical_slot_peek_changes('brief', null, null)`
+  assert.equal(await outcomeOf(app.query(count)), '55006', 'no other client gets its backend')
+  assert.equal(await one(count, owner), '3')
+  await assert.rejects(bench.cluster().command(['write-node', 'n2', '--timeout', '1s']), /a temporary replication slot/)
+  assert.equal(await one(count, owner), '3')
+  await owner.end()
+  await until('the slot is gone', async () => (await outcomeOf(app.query(count))) === '42704')
 })
 
 test('a poll returns large values and binary messages', { skip }, async () => {
@@ -181,6 +276,9 @@ test('one client uses a slot at a time, on whichever node', { skip }, async () =
   }
   await app.query('insert into exclusive values (1)')
   await first.until('the stream continues on the previous write node', () => first.payloads.length === 3)
+  const senders = `select concat_ws(' ', s.slot_name, r.usename, r.state, r.sent_lsn > r.flush_lsn, r.flush_lsn = s.confirmed_flush_lsn)
+    from pg_stat_replication r left join pg_replication_slots s on s.active_pid = r.pid`
+  assert.deepEqual(await column(senders), ['exclusive postgres streaming t t'])
   assert.equal(await one(`select pg_terminate_backend((${activePid}))`), 'true')
   await until('the slot is free', async () => (await peek('exclusive')).length === 3)
 })
@@ -247,6 +345,54 @@ test("pg_current_snapshot() tells which of the stream's transactions a read has 
       snapshot,
     )
   }
+})
+
+test("a slot is lost before its consumer can compare a snapshot with another server's IDs", { skip }, async () => {
+  await bench.setUp(`create role sync replication login password 'word'`)
+  await using _ = await openSlot('unrelated')
+  await moveTo(1)
+  const url = Object.assign(new URL(bench.cluster().url), { username: 'sync', password: 'word' }).href
+  await using sync = await open(url)
+  const takeSnapshot = () => sync.query('begin isolation level repeatable read; select pg_current_snapshot(); commit')
+  const poll = () => column(`select data from pg_logical_slot_get_changes('compared', null, null)`, [], sync)
+  const startAgain = async (): Promise<void> => {
+    await sync.query(
+      `select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = 'compared'`,
+    )
+    await sync.query(`select pg_create_logical_replication_slot('compared', 'test_decoding')`)
+  }
+
+  await startAgain()
+  await takeSnapshot()
+  {
+    await using stream = await connectReplication(url)
+    stream.start('START_REPLICATION SLOT compared LOGICAL 0/0')
+    await app.query('insert into unrelated values (1)')
+    await stream.until('a transaction of the same server arrives', () => stream.payloads.length === 3)
+    await moveTo(2)
+    await app.query('insert into unrelated values (2)')
+    const error = await stream.ended
+    assert.deepEqual([Reflect.get(error, 'code'), stream.payloads.length], ['55000', 3])
+    assert.match(Reflect.get(error, 'detail'), /Role "sync" has taken a snapshot/)
+  }
+  assert.equal(await one(`select wal_status from pg_replication_slots where slot_name = 'compared'`), 'lost')
+
+  await startAgain()
+  await app.query('insert into unrelated values (3)')
+  await moveTo(3)
+  await takeSnapshot()
+  assert.equal(await outcomeOf(poll()), '55000', 'the snapshot follows a transaction of another server')
+
+  await startAgain()
+  await takeSnapshot()
+  await bench.cluster().command(['restart', 'n3'])
+  await moveTo(3)
+  await app.query('insert into unrelated values (4)')
+  assert.equal((await poll()).length, 3, 'a restarted server continues its IDs')
+  await rebuild(3)
+  await until('a rebuilt server does not', async () => (await outcomeOf(poll())) === '55000')
+  await sync.query(`select pg_drop_replication_slot('compared')`)
+  assert.deepEqual(await getIds('unrelated', 'unrelated'), [1, 2, 3, 4], "another role's slot continues")
 })
 
 test('a rebuilt write node serves a slot from another node, until no node has its changes', { skip }, async () => {
@@ -431,6 +577,8 @@ test('bad requests get clear errors, and node ports keep their own slots', { ski
   for (const [sql, outcome] of Object.entries(outcomes)) assert.equal(await outcomeOf(app.query(sql)), outcome, sql)
   await using replication = await connectReplication(bench.cluster().url)
   assert.equal(await outcomeOf(replication.query('START_REPLICATION SLOT checked LOGICAL FFFF/0')), '55000')
+  const { message, hint } = await errorOf(replication.query('CREATE_REPLICATION_SLOT other LOGICAL wal2json'))
+  assert.match(`${message}. ${hint}`, /"wal2json" is not supported.*Use pgoutput or test_decoding/)
   await replication.query('CREATE_REPLICATION_SLOT short TEMPORARY LOGICAL pgoutput')
   const slots = `select slot_name from pg_replication_slots where slot_name !~ '^allwrite(_\\d+)?$' order by 1`
   assert.deepEqual(await column(slots), ['checked', 'short'])

@@ -98,6 +98,11 @@ export interface Writeset {
   readonly isCountOnly?: boolean
   /** Whether the writeset contains notifications. */
   readonly notifies?: boolean
+  /**
+   * True if it has a bulk load or a TRUNCATE. The other nodes' WAL may then list its changes differently: a load is
+   * exported in the order of storage, and a TRUNCATE can name partitions or their table.
+   */
+  readonly mayDifferInWal?: boolean
   /** Whether tables were truncated. Set only for a chunked writeset. */
   readonly truncates?: boolean
   /** Whether the rows come in long runs per table, which SQL can apply quickly. Set only for a chunked writeset. */
@@ -246,6 +251,7 @@ class Translator implements FrameReader {
   schemaChange = false
   notifies = false
   truncates = false
+  mayDifferInWal = false
   empty = true
 
   constructor(transaction: StreamedTransaction, options: WritesetOptions, out: Payload, statements: Statements) {
@@ -285,7 +291,7 @@ class Translator implements FrameReader {
     else if (message[0] === MessageType.truncate) {
       this.empty = false
       this.#keyed = true
-      this.truncates = true
+      this.truncates = this.mayDifferInWal = true
       for (const local of parseTruncate(message).relations) this.#options.keys.truncate(this.#relationAt(local))
       this.#out.add(message)
     } else this.#row(message, at)
@@ -413,6 +419,7 @@ class Translator implements FrameReader {
   }
 
   #beginLoad(exported: ExportedRows, keyed?: Relation): void {
+    this.mayDifferInWal = true
     this.#out.add(loadMessage(exported.load))
     this.#loading = { messages: readDataMessages(exported), keyed }
   }
@@ -574,6 +581,7 @@ const buildInline = (
     schemaChange: translator.schemaChange,
     notifies: translator.notifies,
     isCountOnly: translator.isCountOnly,
+    mayDifferInWal: translator.mayDifferInWal,
     footprint: translator.footprint,
     empty: translator.empty,
   }
@@ -638,6 +646,7 @@ const buildChunked = async (transaction: StreamedTransaction, options: WritesetO
     schemaChange: translator.schemaChange,
     notifies: translator.notifies,
     footprint: translator.footprint,
+    mayDifferInWal: translator.mayDifferInWal,
     truncates: translator.truncates,
     together: translator.together,
     loads: translator.loads,

@@ -35,7 +35,6 @@ import {
   rowSettings,
 } from './sql/value-settings.ts'
 import { proxyRoleSql } from './sql/session/proxy-role.ts'
-import { slotChangesSql } from './sql/cdc/slot-changes.ts'
 import { procedureNoticeState, upcallSqlState } from './sql/builtins.ts'
 import { notifySql } from './sql/notify/notify.ts'
 
@@ -134,7 +133,6 @@ export const installSchema = async (
     deterministicSql,
     moveBuiltinSql('pg_get_publication_tables', 'text[]') + sqlFile('catalog/sql/cdc/publications.sql'),
     sqlFile('catalog/sql/cdc/replica-identity.sql'),
-    slotChangesSql,
     sqlFile('catalog/sql/apply/runners.sql', { applyMark }),
     sqlFile('catalog/sql/apply/owners.sql', { applyMark }),
     sqlFile('catalog/sql/apply/live-rows.sql'),

@@ -308,7 +308,8 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
     certified.committed.length === 0 ? undefined : databaseOf(certified.entry)
 
   /** Returns the index of the first pause that precedes the next entry, or -1. */
-  const findDuePause = (): number => pauses.findIndex(({ before }) => before === undefined || before === queue[0]?.position)
+  const findDuePause = (): number =>
+    pauses.findIndex(({ before }) => before === undefined || before === queue[0]?.position)
 
   /** Dequeues the entries that can be applied as one transaction. */
   const takeMerged = (

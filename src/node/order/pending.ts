@@ -14,6 +14,8 @@ export interface Pending {
   readonly participant: Pick<Participant, 'backendPid' | 'commit'>
   record: WritesetRecord
   readonly footprint?: Footprint | undefined
+  /** See `Writeset.mayDifferInWal`. */
+  readonly mayDifferInWal?: boolean | undefined
   /** Returns the record to append, just before that happens. */
   readonly finalRecord?: (record: WritesetRecord) => WritesetRecord
   readonly outcome: PromiseWithResolvers<Outcome>

@@ -445,6 +445,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       record: renewed.record,
       finalRecord,
       footprint: state.footprint,
+      mayDifferInWal: writeset.mayDifferInWal,
       outcome: Promise.withResolvers(),
       describeKey,
       // Members of a group are assumed not to conflict because they held their locks at the same time, but SIREAD locks

@@ -6,6 +6,7 @@
 import { AllwriteError } from '../../../core/errors.ts'
 import type { DatabaseId } from '../../../core/ids.ts'
 import { serviceKey } from '../../feature-api.ts'
+import type { Comparison, Origins } from './comparison.ts'
 
 export interface Slot {
   /** Random, so that a later slot of the same name has other copies. */
@@ -16,6 +17,10 @@ export interface Slot {
   /** The consumer needs no transaction that commits before this LSN. */
   readonly confirmed: bigint
   readonly isLost: boolean
+  /** The role that has created the slot, or has last acquired it. */
+  readonly role: string
+  /** Set once that role has taken a snapshot to compare with the stream. */
+  readonly comparison: Comparison | undefined
   /** Set for a temporary slot: the backend that has created it. Only its node knows the slot. */
   readonly ownerPid?: number
 }
@@ -57,6 +62,13 @@ export interface SlotService {
   drop(pid: number, name: string): Promise<void>
   /** @throws AllwriteError 55006 if the slot is in use, 55000 if it is lost or belongs to another database */
   acquire(pid: number, name: string, start: bigint): Promise<Lease>
+  /**
+   * Call it before the client of the acquired slot gets more of the stream. @param lsn the end of that part
+   * @throws AllwriteError 55000 if the client could misjudge the ID of a transaction (comparison.ts)
+   */
+  admit(pid: number, lsn: bigint, origins: Origins): Promise<void>
+  /** Records that the backend has taken a snapshot, which it may compare with the slots of its role. */
+  recordSnapshot(pid: number): Promise<void>
   /** Resolves when the position of the acquired slot is committed. */
   confirm(pid: number, lsn: bigint): Promise<void>
   /** Makes the source's node replace its copy, because its WAL differs from the journal. */

@@ -42,6 +42,18 @@ const replacedFunctions = [
   ['pg_replication_slot_advance', 'name, pg_lsn'],
 ] as const
 
+/** Replaces the functions that consume a slot's changes, or those that peek at them. */
+const pollSql = (verb: string): string[] => [
+  ...[
+    { name: verb, type: 'text', isBinary: 'false', data: 'allwrite.change_text(c.data)' },
+    { name: `${verb}_binary`, type: 'bytea', isBinary: 'true', data: 'c.data' },
+  ].flatMap((values) => [
+    moveBuiltinSql(`pg_logical_slot_${values.name}_changes`, 'name, pg_lsn, integer, text[]'),
+    sqlFile('features/slots/poll.sql', { verb, ...values }),
+  ]),
+  sqlFile('features/slots/node-poll.sql', { verb }),
+]
+
 /** The SQL calls of each session, by its backend's PID. */
 type Callers = Map<number, SqlCalls>
 
@@ -58,7 +70,12 @@ async function executeCall(callers: Callers, { role, words: [pid, call = ''] }: 
   }
 }
 
-async function serve(host: ServingHost, manager: SlotManager, state: SlotState, callers: Callers): Promise<ServingHooks> {
+async function serve(
+  host: ServingHost,
+  manager: SlotManager,
+  state: SlotState,
+  callers: Callers,
+): Promise<ServingHooks> {
   if (host.database === firstDatabase) await manager.serveFirstDatabase(host)
   const service = new SlotOperations(host, manager).service(() => state.publish())
   const calls = new SqlCalls(host, manager, state, service)
@@ -83,6 +100,7 @@ export const slots: Feature = {
         `${moveBuiltinSql(name, args)} GRANT EXECUTE ON FUNCTION allwrite.raw_${name}(${args}) TO PUBLIC;`,
     ),
     sqlFile('features/slots/schema.sql', { request, stateFileName, slotCopyPrefix }),
+    ...['get', 'peek'].flatMap(pollSql),
     ...['', '_insert', '_flush'].map((kind) => sqlFile('features/slots/current-lsn.sql', { kind })),
   ].join(''),
   start(node) {

@@ -26,6 +26,7 @@ import {
   labelToken,
   lsnAfter,
   positionBefore,
+  withOwnLsns,
   type RecordLabel,
 } from './labels.ts'
 
@@ -111,16 +112,24 @@ export class CommitLabeller implements Labeller {
   see(certified: CertifiedEntry, records: readonly WritesetRecord[]): void {
     const { entry, position } = certified
     if (records.length === 0 || !this.#labelled.has(databaseOf(entry)) || this.#options.isBookkeeping(certified)) return
-    for (const label of labelRecords(position, records, Math.round(this.#node.wallClock())))
+    for (const label of labelRecords(position, entry.node, records, Math.round(this.#node.wallClock())))
       this.#labels.set(records[label.rank] as WritesetRecord, label)
     this.raise(lsnAfter(position))
     if (this.#options.hasReaders()) this.reportProgress()
   }
 
-  readonly labelOf = (record: WritesetRecord): string | undefined => this.#format(record, false)
+  readonly labelOf = (record: WritesetRecord): string | undefined => {
+    const label = this.#labels.get(record)
+    return label && formatLabel(this.token, { kind: 'record', record: label, localXid: undefined })
+  }
 
-  announce({ entry }: CertifiedEntry): Promise<unknown> | undefined {
-    const labels = entry.kind === 'group' ? entry.records.flatMap((record) => this.#format(record, true) ?? []) : []
+  announce({ entry, own }: CertifiedEntry): Promise<unknown> | undefined {
+    const labels = (entry.kind === 'group' ? entry.records : []).flatMap((each, index) => {
+      const label = this.#labels.get(each)
+      if (label === undefined) return []
+      const record = own?.[index]?.mayDifferInWal === true ? withOwnLsns(label) : label
+      return formatLabel(this.token, { kind: 'record', record, localXid: label.xid })
+    })
     if (labels.length === 0) return undefined
     return this.connect(databaseOf(entry))?.then(({ inOrder }) => inOrder(emitSql, [labels.join('\n'), false], 'label'))
   }
@@ -149,12 +158,5 @@ export class CommitLabeller implements Labeller {
     await this.#node.order.whenApplied(positionBefore(lsn), this.#node.closing)
     const label = formatLabel(this.token, { kind: 'progress', lsn })
     for (const database of this.#labelled) await (await this.connect(database))?.progress(emitSql, [label, true])
-  }
-
-  #format(record: WritesetRecord, isLocal: boolean): string | undefined {
-    const label = this.#labels.get(record)
-    return (
-      label && formatLabel(this.token, { kind: 'record', record: label, localXid: isLocal ? label.xid : undefined })
-    )
   }
 }

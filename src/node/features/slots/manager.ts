@@ -4,13 +4,14 @@
  * Contract
  * 1. The node has a copy of each slot that is not lost. If it was down when the slot was created, has been rebuilt, or has
  *    exceeded `--slot-wal`, its copy starts later. Other nodes serve the slot until the consumer has confirmed that far.
- * 2. A slot is marked as lost only if all nodes have responded, and none can serve it.
+ * 2. A slot is marked as lost for lack of WAL only if all nodes have responded, and none can serve it.
  *
  * @module
  */
 import { formatLsn, parseLsn, position as toPosition, type DatabaseId } from '../../../core/ids.ts'
 import { serverSocketIn } from '../../../postgres/index.ts'
 import type { NodeServices, ServingHost } from '../../feature-api.ts'
+import { severalServers } from './comparison.ts'
 import { slotError, type Slot, type Source } from './contract.ts'
 import { Copies } from './copies.ts'
 import { CommitLabeller } from './labeller.ts'
@@ -41,7 +42,7 @@ export interface NodeReport {
   readonly node: number
   readonly current: string
   /** The slots in use, each with its backend's cluster-wide PID. */
-  readonly holders: readonly { readonly id: string; readonly pid: number }[]
+  readonly holders: readonly { readonly id: string; readonly pid: number; readonly sent: string }[]
   readonly copies: readonly {
     readonly id: string
     readonly name: string
@@ -61,8 +62,8 @@ export class SlotManager {
   readonly copies: Copies
   /** By ID. */
   readonly temporary = new Map<string, Slot>()
-  /** The ID of the slot that each local backend has acquired, by PID. */
-  readonly leases = new Map<number, string>()
+  /** By PID, the ID of the slot that each local backend has acquired, and the LSN up to which it has sent the stream. */
+  readonly leases = new Map<number, { readonly id: string; sent: bigint }>()
   readonly #node: NodeServices
   readonly #onChange: () => void
   readonly #expected = new Map<string, { readonly database: DatabaseId; readonly untilMs: number }>()
@@ -71,7 +72,7 @@ export class SlotManager {
   #isPolling = false
   #polls = 0
 
-  /** @param onChange called when slots may have been created or dropped */
+  /** @param onChange called when slots may have changed */
   constructor(node: NodeServices, onChange: () => void) {
     this.#node = node
     this.#onChange = onChange
@@ -90,6 +91,11 @@ export class SlotManager {
 
   get slots(): readonly Slot[] {
     return [...(this.#table?.slots ?? []), ...this.temporary.values()]
+  }
+
+  /** The slots for which a snapshot on this node must be recorded (comparison.ts). */
+  get uncompared(): readonly Slot[] {
+    return this.slots.filter(({ isLost, comparison }) => !isLost && comparison?.node !== this.#node.node)
   }
 
   /** Must finish before the node executes its first entry. */
@@ -202,6 +208,10 @@ export class SlotManager {
       ...this.#expected.entries().map(([id, { database }]) => [id, database] as const),
     ])
     for (const copy of copies.all) if (!wanted.has(copy.id)) await copies.drop(copy)
+    // This node has had a copy, so it may have been rebuilt. Its server then has other transaction IDs.
+    for (const slot of this.table.slots)
+      if (!slot.isLost && slot.comparison?.node === this.#node.node && copies.of(slot.id) === undefined)
+        await this.table.compareWith(slot, severalServers)
     for (const [id, database] of wanted)
       if (copies.of(id) === undefined && labeller.nameOf(database) !== undefined) await copies.create(id, database)
   }
@@ -227,7 +237,11 @@ export class SlotManager {
     return {
       node,
       current: formatLsn(labeller.current),
-      holders: Array.from(this.leases, ([pid, id]) => ({ id, pid: pids.clusterPid(pid) })),
+      holders: Array.from(this.leases, ([pid, { id, sent }]) => ({
+        id,
+        pid: pids.clusterPid(pid),
+        sent: formatLsn(sent),
+      })),
       copies: copies.all.map(({ id, name, from }) => {
         const confirmed = this.slots.find((slot) => slot.id === id)?.confirmed ?? 0n
         return { id, name, from: formatLsn(from), skipTo: formatLsn(copies.serverLsnOf(confirmed)) }

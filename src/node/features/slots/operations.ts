@@ -12,6 +12,7 @@ import type pg from 'pg'
 import { clusterVersions } from '../../../core/cluster-version.ts'
 import { formatLsn, parseLsn } from '../../../core/ids.ts'
 import { isReservedSlot, queryOf, userSlotsMax, type ServingHost } from '../../feature-api.ts'
+import { canCompare, severalServers, withNode, type Origins } from './comparison.ts'
 import {
   inUseState,
   slotError,
@@ -25,13 +26,17 @@ import { dialectOf } from './dialects.ts'
 import type { SlotManager, SurveyResult } from './manager.ts'
 import { greatest, lsnAfter, positionBefore } from './labels.ts'
 
-const lostError = ({ name }: Slot) =>
+const lostError = ({ name, role, comparison }: Slot, isIncomparable = comparison?.node === severalServers) =>
   slotError(
     '55000',
     `can no longer access replication slot "${name}"`,
-    'No node has all changes that the slot needs. It has exceeded --slot-wal, its nodes have been replaced, or the cluster has lost commits.',
-    'Drop the slot, and start again from a new snapshot.',
+    isIncomparable
+      ? `Role "${role}" has taken a snapshot with pg_current_snapshot(), and the transaction IDs of another server cannot be compared with it.`
+      : 'No node has all changes that the slot needs. It has exceeded --slot-wal, its nodes have been replaced, or the cluster has lost commits.',
+    `Drop the slot, and start again from a new snapshot.${isIncomparable ? ' If its consumer does not compare IDs, give it a role of its own.' : ''}`,
   )
+
+const roleSql = 'SELECT pg_get_userbyid(usesysid)::text AS role FROM pg_stat_get_activity($1)'
 
 const existsError = (name: string) => slotError('42710', `replication slot "${name}" already exists`)
 
@@ -75,6 +80,8 @@ export class SlotOperations {
       create: (pid, creation) => this.#create(pid, creation),
       drop: (pid, name) => this.#drop(pid, name),
       acquire: (pid, name, start) => this.#acquire(pid, name, start),
+      admit: (pid, lsn, origins) => this.#admit(pid, lsn, origins),
+      recordSnapshot: (pid) => this.#recordSnapshot(pid),
       confirm: (pid, lsn) => this.#confirm(pid, lsn),
       discard: async ({ node, copy }: Source) => void (await this.#manager.survey({ discard: { node, copy } })),
       release: (pid) => this.#release(pid),
@@ -86,6 +93,10 @@ export class SlotOperations {
     await this.#host.catchUp()
     await this.#manager.sync(true)
     return this.#manager.slots.find((slot) => slot.name === name)
+  }
+
+  async #roleOf(pid: number): Promise<string> {
+    return (await this.#host.query(roleSql, [pid]))[0]?.['role'] ?? ''
   }
 
   async #create(pid: number, creation: Creation): ReturnType<SlotService['create']> {
@@ -109,7 +120,8 @@ export class SlotOperations {
       lsn: lsnAfter(host.order.applied),
       snapshot: (await exporter?.('SELECT pg_export_snapshot() AS id'))?.[0]?.['id'] ?? undefined,
     }))
-    const slot: Slot = { ...expect, name, plugin, confirmed: created.lsn, isLost: false }
+    const role = await this.#roleOf(pid)
+    const slot: Slot = { ...expect, name, plugin, confirmed: created.lsn, isLost: false, role, comparison: undefined }
     if (!isTemporary && !(await manager.table.insert(slot))) throw existsError(name)
     if (isTemporary) manager.temporary.set(slot.id, { ...slot, ownerPid: pid })
     if (!host.clients.has(pid)) this.#leave(pid)
@@ -131,9 +143,9 @@ export class SlotOperations {
     const slot = await this.#find(name)
     if (slot === undefined) throw missing
     const inUse = (holder: number) => slotError(inUseState, `replication slot "${name}" is active for PID ${holder}`)
-    const local = slot.ownerPid ?? leases.keys().find((other) => leases.get(other) === slot.id) ?? pid
+    const local = slot.ownerPid ?? leases.keys().find((other) => leases.get(other)?.id === slot.id) ?? pid
     if (local !== pid) throw inUse(this.#host.pids.clusterPid(local))
-    leases.set(pid, slot.id)
+    leases.set(pid, { id: slot.id, sent: slot.confirmed })
     try {
       const result = await this.#manager.survey({ wantsProgress })
       const holder = result.reports
@@ -166,6 +178,9 @@ export class SlotOperations {
           `requested starting point ${formatLsn(start)} is ahead of the cluster`,
           'The LSN is from another server, or from commits that the cluster has lost.',
         )
+      const role = await this.#roleOf(pid)
+      if (role !== slot.role && slot.ownerPid === undefined)
+        await manager.table.setRole(slot, role).then(() => manager.sync())
       const source = manager.sourceOf(result, slot, greatest(start, slot.confirmed))
       if (source !== undefined) return { slot, source, current }
       if (result.missing.length === 0) throw lostError(slot)
@@ -180,10 +195,45 @@ export class SlotOperations {
     }
   }
 
+  #acquiredBy(pid: number): Slot {
+    const { slots, leases } = this.#manager
+    const slot = slots.find(({ id }) => id === leases.get(pid)?.id)
+    if (slot === undefined) throw slotError('42704', 'the replication slot has been dropped')
+    return slot
+  }
+
+  async #admit(pid: number, lsn: bigint, origins: Origins): Promise<void> {
+    const slot = this.#acquiredBy(pid)
+    if (slot.comparison !== undefined && !canCompare(slot.comparison, origins)) {
+      await this.#compareWith(slot, severalServers)
+      throw lostError(slot, true)
+    }
+    const lease = this.#manager.leases.get(pid)
+    if (lease !== undefined) lease.sent = greatest(lease.sent, lsn)
+  }
+
+  async #recordSnapshot(pid: number): Promise<void> {
+    const { node, database } = this.#host
+    const role = await this.#roleOf(pid)
+    await this.#manager.sync()
+    for (const slot of this.#manager.uncompared)
+      if (slot.role === role && slot.database === database) await this.#compareWith(slot, node)
+  }
+
+  async #compareWith(slot: Slot, node: number): Promise<void> {
+    const manager = this.#manager
+    const temporary = manager.temporary.get(slot.id)
+    if (temporary === undefined) await manager.table.compareWith(slot, node)
+    else {
+      const comparison = withNode(temporary.comparison, node, temporary.confirmed)
+      manager.temporary.set(slot.id, { ...temporary, comparison, isLost: comparison.node === severalServers })
+    }
+    await manager.sync()
+  }
+
   async #confirm(pid: number, lsn: bigint): Promise<void> {
     const manager = this.#manager
-    const slot = manager.slots.find(({ id }) => id === manager.leases.get(pid))
-    if (slot === undefined) throw slotError('42704', 'the replication slot has been dropped')
+    const slot = this.#acquiredBy(pid)
     if (lsn <= slot.confirmed) return
     if (slot.ownerPid === undefined) await manager.table.confirm(slot, lsn)
     else manager.temporary.set(slot.id, { ...slot, confirmed: lsn })

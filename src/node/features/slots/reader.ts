@@ -23,6 +23,7 @@ import {
   slotCopyPrefix,
   type CommandOptions,
 } from '../../feature-api.ts'
+import type { Origins } from './comparison.ts'
 import type { Lease, Source } from './contract.ts'
 import { dialectOf } from './dialects.ts'
 import { labelToken } from './labels.ts'
@@ -47,6 +48,7 @@ export interface ReaderOptions {
   /** The client's settings that affect the text of values, as hexadecimal JSON (`allwrite.output_settings()`). */
   readonly settings: string
   readonly secrets: ClusterSecrets
+  readonly admit: (lsn: bigint, origins: Origins) => Promise<void>
   readonly discard: (source: Source) => Promise<void>
   readonly signal: AbortSignal
 }
@@ -85,12 +87,16 @@ export async function* readChanges(options: ReaderOptions): AsyncGenerator<reado
   const { lease, start, secrets, signal } = options
   const dialect = dialectOf(lease.slot.plugin, options.options)
   let events: ReadEvent[] = []
+  const origins = new Map<number, bigint>()
   const translator = new Translator({
     dialect,
     isVisible: createChangeFilter(lease.slot.plugin),
     token: labelToken(secrets),
     start,
-    emit: (event) => events.push(event),
+    emit(event) {
+      events.push(event)
+      if (event.kind !== 'progress' && event.origin > 0) origins.set(event.origin, event.commit)
+    },
   })
   let isStreaming = false
   let received = 0n
@@ -120,6 +126,8 @@ export async function* readChanges(options: ReaderOptions): AsyncGenerator<reado
     for await (const chunk of socket as AsyncIterable<Buffer>) {
       silentIntervals = undefined
       split(chunk)
+      const last = events.findLast((event) => event.kind !== 'notice')
+      if (last !== undefined) await options.admit(last.lsn, origins)
       if (isStreaming) yield events
       events = []
       silentIntervals = 0

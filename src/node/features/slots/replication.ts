@@ -156,6 +156,7 @@ export class SlotCommands implements ReplicationHandler {
           options,
           settings: settings ?? '',
           secrets: this.#host.secrets(),
+          admit: (end, origins) => service.call('admit', session.pid, end, origins),
           discard: (source) => service.call('discard', source),
           signal,
         }),

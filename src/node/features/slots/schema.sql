@@ -4,6 +4,7 @@
  */
 
 -- Only the first database's table has rows. database: its ID. history: that of the journal when the slot was created.
+-- role: that of its consumer. compared_node, compared_from: see comparison.ts.
 CREATE TABLE IF NOT EXISTS allwrite.slot (
   name name PRIMARY KEY,
   id text NOT NULL,
@@ -11,7 +12,10 @@ CREATE TABLE IF NOT EXISTS allwrite.slot (
   plugin name NOT NULL,
   confirmed pg_lsn NOT NULL,
   history integer NOT NULL,
-  is_lost boolean NOT NULL DEFAULT false
+  role name NOT NULL,
+  is_lost boolean NOT NULL DEFAULT false,
+  compared_node integer,
+  compared_from pg_lsn
 );
 REVOKE ALL ON allwrite.slot FROM PUBLIC;
 
@@ -65,6 +69,24 @@ END $$;
 CREATE OR REPLACE FUNCTION allwrite.cluster_lsn() RETURNS pg_lsn
 LANGUAGE sql VOLATILE RETURN (allwrite.slot_state('current') #>> '{}')::pg_lsn;
 
+-- pg_current_snapshot() calls this. Only in REPEATABLE READ and SERIALIZABLE does a snapshot describe other statements'
+-- results, so only then can a slot's consumer combine these with the stream (comparison.ts).
+CREATE OR REPLACE FUNCTION allwrite.record_snapshot() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF current_setting('transaction_isolation') NOT IN ('repeatable read', 'serializable') THEN RETURN; END IF;
+  IF (allwrite.slot_file() -> 'roles')::jsonb ? session_user THEN PERFORM allwrite.ask_slots('{"call": "snapshot"}');
+  END IF;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.record_snapshot() FROM PUBLIC;
+
+-- A temporary slot belongs to its backend, so a pool must keep the session there.
+CREATE OR REPLACE FUNCTION allwrite.has_temporary_slot() RETURNS boolean
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  RETURN coalesce((allwrite.slot_file() -> 'owners')::jsonb @> to_jsonb(allwrite.raw_pg_backend_pid()), false);
+END $$;
+
 -- Sends a non-transactional message to the cluster slots of this database. Returns its LSN for their clients.
 CREATE OR REPLACE FUNCTION allwrite.stream_message(prefix text, content bytea) RETURNS pg_lsn
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -80,8 +102,11 @@ END $$;
 REVOKE ALL ON FUNCTION allwrite.stream_message(text, bytea) FROM PUBLIC;
 
 -- The settings that a plugin's output depends on, as hexadecimal JSON. It has no SET clause, to see the caller's.
+-- The changes are decoded as another role, so "$user" is resolved here.
 CREATE OR REPLACE FUNCTION allwrite.output_settings() RETURNS text LANGUAGE sql STABLE
-RETURN (SELECT encode(convert_to(json_object_agg(name, current_setting(name))::text, 'UTF8'), 'hex')
+RETURN (SELECT encode(convert_to(json_object_agg(name, CASE name WHEN 'search_path'
+    THEN replace(current_setting(name), '"$user"', quote_ident(allwrite.session_role()))
+    ELSE current_setting(name) END)::text, 'UTF8'), 'hex')
   FROM unnest('{application_name, bytea_output, client_encoding, datestyle, extra_float_digits, intervalstyle,
     lc_monetary, logical_decoding_work_mem, quote_all_identifiers, search_path, timezone}'::text[]) name);
 
@@ -158,4 +183,24 @@ SELECT s.name, s.plugin, 'logical', d.oid, d.datname, s.is_temporary, s.pid IS N
   FROM json_to_recordset((SELECT c.slots FROM cluster c))
     AS s (name name, database oid, plugin name, confirmed pg_lsn, is_lost boolean, is_temporary boolean, pid integer)
   JOIN pg_database d ON d.oid = s.database OR s.database = 0 AND d.datname = 'postgres';
+
+-- A cluster slot's consumer has the cluster-wide PID and the cluster's LSNs. The agent's own WAL senders are hidden.
+CREATE OR REPLACE VIEW pg_catalog.pg_stat_replication AS
+WITH cluster AS MATERIALIZED (SELECT allwrite.slot_state('list') -> 'slots' AS slots),
+  consumer AS MATERIALIZED (
+    SELECT * FROM json_to_recordset((SELECT c.slots FROM cluster c)) AS s (pid integer, sent pg_lsn, confirmed pg_lsn)
+     WHERE s.sent IS NOT NULL)
+SELECT s.pid, s.usesysid, u.rolname AS usename, s.application_name, s.client_addr, s.client_hostname, s.client_port,
+       s.backend_start, s.backend_xmin, w.state, w.sent_lsn, w.write_lsn, w.flush_lsn, w.replay_lsn, w.write_lag,
+       w.flush_lag, w.replay_lag, w.sync_priority, w.sync_state, w.reply_time
+  FROM pg_stat_get_activity(NULL) s JOIN pg_stat_get_wal_senders() w ON w.pid = s.pid
+  LEFT JOIN pg_authid u ON u.oid = s.usesysid
+ WHERE (SELECT c.slots IS NULL FROM cluster c) OR u.rolname <> 'allwrite' AND EXISTS (
+         SELECT FROM pg_get_replication_slots() n WHERE n.active_pid = s.pid)
+UNION ALL
+SELECT c.pid, a.usesysid, a.usename, a.application_name, a.client_addr, a.client_hostname, a.client_port,
+       a.backend_start, NULL, 'streaming', c.sent, c.confirmed, c.confirmed, c.confirmed, NULL,
+       NULL, NULL, 0, 'async', NULL
+  FROM consumer c LEFT JOIN (SELECT * FROM pg_stat_activity WHERE EXISTS (SELECT FROM consumer)) a ON a.pid = c.pid
+ WHERE a.backend_type IS DISTINCT FROM 'client backend';
 SET LOCAL allow_system_table_mods = off;

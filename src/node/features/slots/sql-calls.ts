@@ -18,7 +18,7 @@ const pageBytesMax = 1024 * 1024
 const partBytes = 8 * 1024 * 1024
 
 export type SqlCall =
-  | { readonly call: 'current' | 'list' | 'more' | 'finish' }
+  | { readonly call: 'current' | 'list' | 'more' | 'finish' | 'snapshot' }
   | { readonly call: 'create'; readonly slot: string; readonly plugin: string; readonly temporary: boolean }
   | { readonly call: 'drop'; readonly slot: string }
   | { readonly call: 'advance'; readonly slot: string; readonly upto: string }
@@ -97,6 +97,7 @@ export class SqlCalls {
     const [manager, service] = [this.#manager, this.#service]
     const isPooled = this.#host.clients.get(pid)?.isPooled === true
     if (request.call === 'message') await this.#journalMessage(request.prefix, request.content)
+    if (request.call === 'snapshot') return service.recordSnapshot(pid).then(() => null)
     if (!isPooled) return null
     if (request.call !== 'create' && 'slot' in request && !(await service.has(request.slot))) return null
     switch (request.call) {
@@ -183,6 +184,7 @@ export class SqlCalls {
       options: new Map(options.flatMap((key, at) => (at % 2 === 0 ? [[key, options[at + 1] ?? '']] : []))),
       settings,
       secrets: host.secrets(),
+      admit: (lsn, origins) => service.admit(pid, lsn, origins),
       discard: (source) => service.discard(source),
       signal,
     })

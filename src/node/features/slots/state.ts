@@ -22,7 +22,9 @@ export class SlotState {
   readonly #node: NodeServices
   readonly #manager: SlotManager
   readonly #path: string
-  #hasFile = false
+  /** The JSON of `#users` in the file, or undefined if there is no file. */
+  #written: string | undefined
+  #reports: readonly NodeReport[] = []
 
   constructor(node: NodeServices, manager: SlotManager) {
     this.#node = node
@@ -31,20 +33,29 @@ export class SlotState {
     rmSync(this.#path, { force: true })
   }
 
-  /** Creates or removes the file. */
+  /** Creates, updates or removes the file. */
   followSlots(): void {
-    const hasSlots = this.#manager.slots.length > 0
-    if (hasSlots === this.#hasFile) return
-    if (hasSlots) this.#write([])
-    else rmSync(this.#path, { force: true })
-    this.#hasFile = hasSlots
+    const wanted = this.#manager.slots.length > 0 ? JSON.stringify(this.#users) : undefined
+    if (wanted === this.#written) return
+    if (wanted === undefined) rmSync(this.#path, { force: true })
+    else this.#write()
+    this.#written = wanted
+  }
+
+  /** The roles whose next snapshot must be recorded, and the backends that have a temporary slot. */
+  get #users(): object {
+    const { uncompared, slots } = this.#manager
+    return {
+      roles: uncompared.map(({ role }) => role).toSorted(),
+      owners: slots.flatMap(({ ownerPid }) => ownerPid ?? []),
+    }
   }
 
   async publish(): Promise<void> {
     await this.#manager.sync()
-    if (!this.#hasFile) return
-    const { reports } = await this.#manager.survey()
-    if (this.#manager.slots.length > 0) this.#write(reports)
+    if (this.#written === undefined) return
+    this.#reports = (await this.#manager.survey()).reports
+    if (this.#written !== undefined) this.#write()
   }
 
   /** @param reports those of the nodes whose leases count */
@@ -58,6 +69,7 @@ export class SlotState {
         database,
         plugin,
         confirmed: formatLsn(confirmed),
+        sent: holders.find((one) => one.id === id)?.sent,
         is_lost: isLost,
         is_temporary: ownerPid !== undefined,
         pid: ownerPid === undefined ? holders.find((one) => one.id === id)?.pid : this.#node.pids.clusterPid(ownerPid),
@@ -67,7 +79,7 @@ export class SlotState {
 
   status(): SlotStatus[] {
     const { labeller, copies, leases, slots } = this.#manager
-    const leased = new Set(leases.values())
+    const leased = new Set(leases.values().map(({ id }) => id))
     return slots.map(({ id, name, database, confirmed, isLost }) => {
       const retainedBytes = copies.of(id)?.retainedBytes ?? 0
       return {
@@ -81,9 +93,9 @@ export class SlotState {
     })
   }
 
-  #write(reports: readonly NodeReport[]): void {
+  #write(): void {
     const pooled = [...this.#node.clients].flatMap(([pid, { isPooled }]) => (isPooled ? pid : []))
-    replaceFileSync(this.#path, JSON.stringify({ ...this.describe(reports), pooled }), {
+    replaceFileSync(this.#path, JSON.stringify({ ...this.describe(this.#reports), ...this.#users, pooled }), {
       durable: false,
       beforeRename: (file) => ensureOwned(file, serverIdentity()),
     })

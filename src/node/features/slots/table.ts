@@ -4,11 +4,21 @@
  * @module
  */
 import { databaseId, formatLsn, parseLsn, position } from '../../../core/ids.ts'
-import type { CertifiedEntry, KeyChanges, ServingHost } from '../../feature-api.ts'
+import type { CertifiedEntry, KeyChanges, Query, ServingHost } from '../../feature-api.ts'
+import { severalServers } from './comparison.ts'
 import type { Slot } from './contract.ts'
 
 const selectSql = `SELECT id, name::text, database::text, plugin::text, confirmed::text, history::text, is_lost::text,
+    role::text, compared_node::text, compared_from::text,
     (database = 0 OR database IN (SELECT oid FROM pg_database))::text AS has_database FROM allwrite.slot`
+
+const compareSql = `UPDATE allwrite.slot SET compared_from = coalesce(compared_from, confirmed),
+    compared_node = CASE coalesce(compared_node, $2) WHEN $2 THEN $2 ELSE ${severalServers} END WHERE id = $1`
+
+const comparisonOf = (row: Awaited<ReturnType<Query>>[number]): Slot['comparison'] =>
+  row['compared_node'] == null
+    ? undefined
+    : { node: Number(row['compared_node']), from: parseLsn(row['compared_from'] ?? '0/0') }
 
 export class SlotTable {
   readonly #host: ServingHost
@@ -52,17 +62,20 @@ export class SlotTable {
         database: databaseId(Number(row['database'])),
         plugin: row['plugin'] ?? '',
         confirmed: parseLsn(row['confirmed'] ?? '0/0'),
+        role: row['role'] ?? '',
+        comparison: comparisonOf(row),
         // The consumer may have seen commits that this history has lost, and whose LSNs it uses again.
-        isLost: row['is_lost'] === 'true' || Number(row['history']) < history,
+        isLost:
+          row['is_lost'] === 'true' || Number(row['history']) < history || comparisonOf(row)?.node === severalServers,
       }))
   }
 
   /** Returns false if the name is taken. */
-  async insert({ id, name, database, plugin, confirmed }: Slot): Promise<boolean> {
+  async insert({ id, name, database, plugin, confirmed, role }: Slot): Promise<boolean> {
     await this.deleteOrphans()
     const rows = await this.#host.internal.run(
-      'INSERT INTO allwrite.slot VALUES ($1, $2, $3, $4, $5, $6) ON CONFLICT DO NOTHING RETURNING id',
-      [name, id, database, plugin, formatLsn(confirmed), this.#host.history()],
+      'INSERT INTO allwrite.slot VALUES ($1, $2, $3, $4, $5, $6, $7) ON CONFLICT DO NOTHING RETURNING id',
+      [name, id, database, plugin, formatLsn(confirmed), this.#host.history(), role],
     )
     return rows.length > 0
   }
@@ -70,6 +83,15 @@ export class SlotTable {
   async confirm({ id }: Slot, lsn: bigint): Promise<void> {
     const sql = 'UPDATE allwrite.slot SET confirmed = $2 WHERE id = $1 AND confirmed < $2'
     await this.#host.internal.run(sql, [id, formatLsn(lsn)])
+  }
+
+  async setRole({ id }: Slot, role: string): Promise<void> {
+    await this.#host.internal.run('UPDATE allwrite.slot SET role = $2 WHERE id = $1', [id, role])
+  }
+
+  /** Adds a node's transaction IDs to those that the slot's consumer compares. */
+  async compareWith({ id }: Slot, node: number): Promise<void> {
+    await this.#host.internal.run(compareSql, [id, node])
   }
 
   /** Has no effect if the slot has advanced meanwhile. */

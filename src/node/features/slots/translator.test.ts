@@ -5,7 +5,16 @@ import { createRandom, testSeeds, type Random } from '../../../core/testing/rand
 import type { WritesetRecord } from '../../../core/writeset.ts'
 import { createChangeFilter } from '../../replication/stream.ts'
 import { dialectOf } from './dialects.ts'
-import { formatLabel, labelRecords, lsnAfter, positionBefore, type Label, type RecordLabel } from './labels.ts'
+import {
+  formatLabel,
+  labelRecords,
+  lsnAfter,
+  lsnOfChange,
+  positionBefore,
+  withOwnLsns,
+  type Label,
+  type RecordLabel,
+} from './labels.ts'
 import { Translator, UnlabelledChangeError } from './translator.ts'
 
 const token = 'secret'
@@ -30,7 +39,7 @@ function randomJournal(random: Random): Record[][] {
   let ids = 0
   return Array.from({ length: 12 }, (_, at) => {
     const records = Array.from({ length: 1 + random.int(4) }, () => recordOf(100, ++ids))
-    return labelRecords(position(at + 1), records, 0).map((label) => ({
+    return labelRecords(position(at + 1), 1, records, 0).map((label) => ({
       label,
       rows: Array.from({ length: random.int(3) }, () => ({ relation: random.int(3), id: ++ids })),
     }))
@@ -125,7 +134,7 @@ test("every node's WAL yields the journal's transactions in order, from any star
       .filter(({ label, rows }) => label.commit >= start && rows.length > 0)
       .flatMap(({ label: { xid: id, first, commit }, rows }) => [
         `B ${id} ${first}`,
-        ...rows.map((row, at) => `I ${id} ${first + BigInt(at)} ${row.id}`),
+        ...rows.map((row, at) => `I ${id} ${first + BigInt(2 * at)} ${row.id}`),
         `C ${id} ${commit + 1n}`,
       ])
     assert.deepEqual(translate(randomWal(random, journal), start), wanted, `seed ${seed}`)
@@ -133,7 +142,7 @@ test("every node's WAL yields the journal's transactions in order, from any star
 })
 
 test('a change without a label fails the stream, unless it precedes the start', () => {
-  const [label] = labelRecords(position(1), [recordOf(10)], 0)
+  const [label] = labelRecords(position(1), 1, [recordOf(10)], 0)
   const wal = new Wal()
   wal.label({ kind: 'progress', lsn: lsnAfter(1) })
   wal.transaction(7, [{ label: label!, rows: [{ relation: 1, id: 1 }] }], false)
@@ -144,9 +153,21 @@ test('a change without a label fails the stream, unless it precedes the start', 
 test('the LSNs of the largest group stay within its position', () => {
   const labels = labelRecords(
     position(5),
+    1,
     Array.from({ length: 512 }, () => recordOf(2_560)),
     0,
   )
   assert.equal(labels[0]?.first, lsnAfter(4))
   assert.equal(positionBefore(labels.at(-1)!.commit + 1n), 5)
+})
+
+test('a node with its own LSNs for a record shares none with the others, and all precede the commit', () => {
+  for (const bytes of [20, 21, 22, 23]) {
+    const [label] = labelRecords(position(5), 1, [recordOf(bytes)], 0)
+    const [common, own] = [label!, withOwnLsns(label!)].map(
+      (each) => new Set(Array.from({ length: bytes }, (_, index) => lsnOfChange(each, index))),
+    )
+    assert(common!.isDisjointFrom(own!))
+    assert([...common!, ...own!].every((lsn) => lsn >= label!.first && lsn < label!.commit))
+  }
 })

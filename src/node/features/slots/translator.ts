@@ -15,7 +15,7 @@
 import { AllwriteError } from '../../../core/errors.ts'
 import type { ChangeFilter } from '../../feature-api.ts'
 import type { Dialect } from './dialects.ts'
-import { least, parseLabels, positionBefore, type Label, type RecordLabel } from './labels.ts'
+import { lsnOfChange, parseLabels, positionBefore, type Label, type RecordLabel } from './labels.ts'
 
 export type StreamEvent =
   | {
@@ -23,6 +23,8 @@ export type StreamEvent =
       readonly kind: 'change' | 'description' | 'commit'
       readonly lsn: bigint
       readonly xid: number
+      /** The node whose server has assigned `xid`, or 0 for a message outside a transaction. */
+      readonly origin: number
       /** The LSN of the transaction's commit. */
       readonly commit: bigint
       readonly data: Buffer
@@ -162,27 +164,34 @@ export class Translator {
     this.#waiting.delete(label.rank)
     this.#rank = label.rank + 1
     for (const change of buffered) this.#show(record, change)
-    const { commit, xid } = label
-    if (record.shown > 0) emit({ kind: 'commit', lsn: commit + 1n, xid, commit, data: dialect.commit(label) })
+    const { commit, origin, xid } = label
+    if (record.shown > 0) emit({ kind: 'commit', lsn: commit + 1n, xid, origin, commit, data: dialect.commit(label) })
   }
 
   #show(record: OpenRecord, change: Change): void {
     const { dialect, emit } = this.#options
-    const { first, commit, xid } = record.label
+    const { commit, origin, xid } = record.label
     if (change.kind === 'message') {
       // Its record has nothing else, so the message stands for the commit.
       const lsn = commit + 1n
-      return emit({ kind: 'commit', lsn, xid: 0, commit, data: dialect.message(change.prefix, change.content, lsn) })
+      return emit({
+        kind: 'commit',
+        lsn,
+        xid: 0,
+        origin: 0,
+        commit,
+        data: dialect.message(change.prefix, change.content, lsn),
+      })
     }
-    const lsn = least(first + BigInt(record.shown), commit - 1n)
-    if (record.shown++ === 0) emit({ kind: 'change', lsn, xid, commit, data: dialect.begin(record.label) })
-    if (change.kind !== 'row')
-      return emit({ kind: 'change', lsn, xid, commit, data: dialect.moveMessage(change.data, lsn) })
+    const lsn = lsnOfChange(record.label, record.shown)
+    const show = (kind: 'change' | 'description', data: Buffer): void => emit({ kind, lsn, xid, origin, commit, data })
+    if (record.shown++ === 0) show('change', dialect.begin(record.label))
+    if (change.kind !== 'row') return show('change', dialect.moveMessage(change.data, lsn))
     for (const description of change.descriptions) {
       if (this.#sentDescriptions.get(description.relation) === description) continue
       this.#sentDescriptions.set(description.relation, description)
-      for (const data of description.messages) emit({ kind: 'description', lsn, xid, commit, data })
+      for (const data of description.messages) show('description', data)
     }
-    emit({ kind: 'change', lsn, xid, commit, data: change.data })
+    show('change', change.data)
   }
 }

@@ -270,6 +270,7 @@ END $$;
 CREATE OR REPLACE FUNCTION pg_catalog.pg_current_snapshot() RETURNS pg_snapshot
 LANGUAGE plpgsql STABLE STRICT SECURITY DEFINER AS $$
 BEGIN
+  PERFORM allwrite.record_snapshot();
   IF @here@ THEN RETURN allwrite.raw_pg_current_snapshot(); END IF;
   RETURN coalesce(allwrite.cluster_snapshot(), allwrite.raw_pg_current_snapshot());
 END $$;

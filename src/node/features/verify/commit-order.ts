@@ -29,9 +29,7 @@ export interface CommitOrder {
 
 const ignore = (): void => undefined
 
-export const watchCommitOrder = (
-  order: Pick<Order, 'watch' | 'pause' | 'applied' | 'whenApplied'>,
-): CommitOrder => {
+export const watchCommitOrder = (order: Pick<Order, 'watch' | 'pause' | 'applied' | 'whenApplied'>): CommitOrder => {
   const pauses = new Map<string, (position: Position) => Promise<void>>()
   let trackers = 0
   let latestDdl = toPosition(0)

@@ -30,6 +30,7 @@ const reportedPins = [
   'a setting that its role cannot change',
   'dblink or a procedural language with global variables',
   'a C extension that may keep state',
+  'a temporary replication slot',
 ] as const
 
 export interface SessionState extends SessionTraces {

@@ -78,6 +78,7 @@ BEGIN
                         SELECT FROM pg_catalog.pg_language l JOIN pg_catalog.pg_proc handler ON handler.oid OPERATOR(pg_catalog.=) l.lanplcallfoid
                          WHERE pg_catalog.strpos(handler.probin, library) OPERATOR(pg_catalog.>) 0)))
     UNION ALL SELECT 'p', 'a C extension that may keep state', NULL WHERE allwrite.may_have_library_state()
+    UNION ALL SELECT 'p', 'a temporary replication slot', NULL WHERE allwrite.has_temporary_slot()
     UNION ALL SELECT 'variables', pg_catalog.concat(allwrite.count_variables()), NULL;
   IF allwrite.has_other_settings(known) THEN
     RETURN QUERY SELECT 'hidden', 'a setting', NULL;

@@ -1,28 +1,21 @@
 /**
- * Replaces the SQL functions that read a replication slot's changes, for clients that poll. They decode in the client's
- * own backend, and so bypass the relay that filters schema `allwrite` out of a stream (node/replication/stream.ts). The
- * built-ins are therefore restricted to the agent, and these replacements apply the same filter.
+ * Reads a node slot's changes, for clients that poll. The built-in functions decode in the client's own backend, and so
+ * bypass the relay that filters schema `allwrite` out of a stream (node/replication/stream.ts). They are therefore
+ * restricted to the agent, and these functions apply the same filter.
  *
  * Like the relay, they understand pgoutput and test_decoding. Output of other plugins is passed through unchanged.
  *
- * The agent reads a cluster slot (features/slots). That call also checks the role's privilege for all slots.
+ * Their callers (poll.sql) check the role's privilege.
  */
 
-CREATE OR REPLACE FUNCTION pg_catalog.pg_logical_slot_@verb@_changes(slot_name name, upto_lsn pg_lsn, upto_nchanges integer, VARIADIC options text[] DEFAULT '{}',
+CREATE OR REPLACE FUNCTION allwrite.node_slot_@verb@_changes(name, pg_lsn, integer, text[],
   OUT lsn pg_lsn, OUT xid xid, OUT data text)
-RETURNS SETOF record LANGUAGE plpgsql VOLATILE COST 1000 ROWS 1000 SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   wanted integer := $3;
   decoded integer;
   shown boolean := false;
-  page json := allwrite.use_slot('@verb@', $1, jsonb_build_object(
-    'upto', $2, 'count', $3, 'options', $4, 'settings', allwrite.output_settings(), 'binary', false));
 BEGIN
-  IF page IS NOT NULL THEN
-    RETURN QUERY SELECT c.lsn, c.xid, allwrite.change_text(c.data) FROM allwrite.slot_changes(page) c;
-    PERFORM allwrite.finish_slot_changes();
-    RETURN;
-  END IF;
   -- Only flushed WAL is decoded, and journaled transactions commit locally without a flush.
   PERFORM allwrite.raw_pg_logical_emit_message(false, 'allwrite_flush', '', true);
   LOOP
@@ -40,28 +33,21 @@ BEGIN
   END LOOP;
 END $$;
 
-CREATE OR REPLACE FUNCTION pg_catalog.pg_logical_slot_@verb@_binary_changes(slot_name name, upto_lsn pg_lsn, upto_nchanges integer, VARIADIC options text[] DEFAULT '{}',
+CREATE OR REPLACE FUNCTION allwrite.node_slot_@verb@_binary_changes(name, pg_lsn, integer, text[],
   OUT lsn pg_lsn, OUT xid xid, OUT data bytea)
-RETURNS SETOF record LANGUAGE plpgsql VOLATILE COST 1000 ROWS 1000 SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   wanted integer := $3;
   decoded integer;
   shown boolean := false;
-  plugin name := (SELECT s.plugin FROM pg_replication_slots s WHERE s.slot_name = $1);
+  plugin name := (SELECT s.plugin FROM pg_get_replication_slots() s WHERE s.slot_name = $1);
   kind text;
   -- The four-byte IDs under which the stream has announced the relations of schema allwrite.
   hidden bytea[] := '{}';
   -- Between Stream Start and Stream Stop each message begins with a transaction id.
   streaming boolean := false;
   at integer;
-  page json := allwrite.use_slot('@verb@', $1, jsonb_build_object(
-    'upto', $2, 'count', $3, 'options', $4, 'settings', allwrite.output_settings(), 'binary', true));
 BEGIN
-  IF page IS NOT NULL THEN
-    RETURN QUERY SELECT c.lsn, c.xid, c.data FROM allwrite.slot_changes(page) c;
-    PERFORM allwrite.finish_slot_changes();
-    RETURN;
-  END IF;
   -- Only flushed WAL is decoded, and journaled transactions commit locally without a flush.
   PERFORM allwrite.raw_pg_logical_emit_message(false, 'allwrite_flush', '', true);
   LOOP
@@ -99,3 +85,5 @@ BEGIN
     wanted := 2 * decoded;
   END LOOP;
 END $$;
+REVOKE ALL ON FUNCTION allwrite.node_slot_@verb@_changes(name, pg_lsn, integer, text[]),
+  allwrite.node_slot_@verb@_binary_changes(name, pg_lsn, integer, text[]) FROM PUBLIC;
