@@ -146,11 +146,15 @@ const move = async (run: Run, moves: ReadonlyMap<LockId, LockUpdate>, seemFree: 
   ])
 }
 
-const removeNode = (run: Run, node: number): Promise<LockStates> =>
+/** Identifies one grant of a lock. */
+const grantSql = `concat_ws(' ', space, key, state ->> 'turn')`
+
+/** @param grant if given, the node loses only that one */
+const removeNode = (run: Run, node: number, grant?: string): Promise<LockStates> =>
   change(
     run,
-    concernsSql,
-    [node],
+    `${concernsSql} AND ($2::text IS NULL OR ${grantSql} = $2)`,
+    [node, grant ?? null],
     (found) => new Map([...found].map(([id, state]) => [id, removeDeadNode(state, node)])),
   )
 
@@ -158,19 +162,20 @@ const removeNode = (run: Run, node: number): Promise<LockStates> =>
  * Selects the holders of the locks that node $1 waits for, and the parked and orphan holders. The heartbeat includes the lock and its grant
  * generation, because a node that holds each grant only briefly writes no heartbeats.
  */
-const awaitedHoldersSql = `SELECT h.node, concat_ws(' ', b.beats, l.space, l.key, l.state ->> 'turn') AS heartbeat
+const awaitedHoldersSql = `SELECT h.node, concat_ws(' ', b.beats, ${grantSql}) AS heartbeat
   FROM ${lockTable} l CROSS JOIN jsonb_array_elements_text(l.state -> 'holders') h (node)
-  LEFT JOIN allwrite.lock_beat b ON b.node = h.node::int4
+  LEFT JOIN allwrite.lock_beat b ON b.node = h.node::int4 AND b.node <> ${parkedHolder}
  WHERE h.node::int4 <= ${parkedHolder}
     OR l.waited AND l.state -> 'waiting' @> jsonb_build_array(jsonb_build_object('node', $1::int4)) AND h.node::int4 <> $1`
 
-/** The leases of the locks that `waiter` waits for. If one expires, its holder loses all of its locks. */
+/** The leases of the locks that `waiter` waits for. If one expires, its holder loses all of its locks. Each parked lock has its own. */
 export const lockLeases = (waiter: number): LeaseKind => ({
   table: lockTable,
   holdersSql: awaitedHoldersSql,
   missedMax: (holder) => (holder === orphanHolder ? 1 : lockLeaseMs / heartbeatMs),
   async expire(runInTransaction, node, heartbeat) {
     const run: Run = async (sql, values) => (await runInTransaction(sql, [...values])).rows
+    if (node === parkedHolder) return void (await removeNode(run, node, heartbeat))
     const awaited = await run(awaitedHoldersSql, [waiter])
     if (!awaited.some((row) => Number(row['node']) === node && row['heartbeat'] === heartbeat)) return
     // This write conflicts with a heartbeat that is still in flight.

@@ -2,7 +2,7 @@
  * Takes the advisory locks of a pooled session to another node, whether or not its previous node is running (ADR 119). The pool
  * drives two steps (takeover.sql):
  *
- * - `park`, on any node: the locks leave the previous node, and no other session can get them.
+ * - `park`, on any node: the locks leave the previous node, and no other session can get them. A repetition renews their lease.
  * - `resume`, on the session's new backend: its node becomes their holder.
  *
  * Each step releases the session's other parked locks. The IDs of its previous connections are secret, and authorize both steps.

@@ -44,8 +44,9 @@ export const hadSessionsSql = `SELECT FROM ${pidRegistryTable} WHERE node = $1 L
 export const releaseSql = `WITH ended AS (DELETE FROM ${pidRegistryTable} l WHERE node = $1 AND coalesce(${connectionSql}, '') = '')
   UPDATE ${pidRegistryTable} l SET node = ${orphanHolder} WHERE node = $1 AND ${connectionSql} <> ''`
 
-/** Each parked or orphaned session has a lease of its own, which nothing renews. */
-const holdersSql = `SELECT DISTINCT l.node::text, CASE WHEN l.node > ${parkedHolder} THEN b.beats::text ELSE l.signal END AS heartbeat
+/** Each parked or orphaned session has a lease of its own. Parking it again writes its row, which renews the lease. */
+const versionSql = `concat_ws(' ', l.signal, l.xmin)`
+const holdersSql = `SELECT DISTINCT l.node::text, CASE WHEN l.node > ${parkedHolder} THEN b.beats::text ELSE ${versionSql} END AS heartbeat
   FROM ${pidRegistryTable} l LEFT JOIN allwrite.lock_beat b USING (node) WHERE l.node <> $1`
 /** Increments a silent node's heartbeat counter if it is unchanged. A heartbeat that is in flight wins the conflict with this update. */
 const silentSql = `${beatSql} WHERE b.beats = $2 RETURNING 1`
@@ -57,7 +58,7 @@ export const pidLeases: LeaseKind = {
     node === parkedHolder ? lockLeaseMs / heartbeatMs : node === orphanHolder ? orphanPollsMax : missedPollsMax,
   async expire(run, node, heartbeat) {
     if (node <= parkedHolder)
-      await run(`DELETE FROM ${pidRegistryTable} WHERE node = $1 AND signal = $2`, [node, heartbeat])
+      await run(`DELETE FROM ${pidRegistryTable} l WHERE node = $1 AND ${versionSql} = $2`, [node, heartbeat])
     else if ((await run(silentSql, [node, heartbeat])).rowCount === 1)
       await run(`DELETE FROM ${pidRegistryTable} WHERE node = $1`, [node])
   },

@@ -163,6 +163,11 @@ export class CarriedState {
     setTimeout(stopListening, endedMsMax).unref()
   }
 
+  /** Renews the lease of the parked locks and PID. Resolves to false if it could not. */
+  async parkAgain(): Promise<boolean> {
+    return this.suspension !== undefined && (await this.#park(this.suspension, this.locks.possible)) !== undefined
+  }
+
   /** Ends a suspension, and frees the parked locks and PID. Never rejects. */
   async release(): Promise<void> {
     const { suspension } = this

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { addAbortListener } from 'node:events'
 import { quoteIdentifier } from '../../../core/quote.ts'
 import { markChannel } from '../../../core/notification-marks.ts'
 import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
@@ -25,7 +26,7 @@ export interface Listener {
 
 /** The interval between marks, in ms. It limits how much of the journal a failover reads. */
 const markIntervalMs = 5_000
-/** How long a LISTEN waits for its first mark, in ms. Until that arrives, the session cannot leave its connection. */
+/** How long a LISTEN waits for its first mark, in ms. Until that arrives, the session cannot survive a failure. */
 const firstMarkMsMax = 1_000
 
 const listenSql = `LISTEN ${quoteIdentifier(markChannel)}`
@@ -49,15 +50,18 @@ export function renewMarks(sessions: Iterable<Listener>, { siblings, routes }: S
 
 /** Lets the connection receive marks. @throws ConnectionLost; AllwriteError */
 export async function listenForMarks(session: Listener, server: ServerConnection): Promise<void> {
-  const { cursor } = session.carried
   await run(server, listenSql)
-  if (cursor.mark !== undefined) return
+  if (session.carried.cursor.mark === undefined) await nextMark(session, AbortSignal.timeout(firstMarkMsMax))
+}
+
+/** Sends a mark. Resolves when the session has received one, if it could not be sent, or when the signal aborts. */
+export async function nextMark(session: Listener, signal: AbortSignal): Promise<void> {
+  const { cursor } = session.carried
   const { promise, resolve } = Promise.withResolvers<void>()
-  const timer = setTimeout(resolve, firstMarkMsMax)
+  using _ = addAbortListener(signal, () => resolve())
   cursor.onMark = resolve
   void sendMark(session).then((isSent) => isSent || resolve())
   await promise
-  clearTimeout(timer)
   cursor.onMark = undefined
 }
 

@@ -11,6 +11,7 @@ import { noticeResponse } from '../../../wire/pgwire/errors.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
 import { claimConnection } from '../routing/claim.ts'
 import type { Pending, PooledSession } from '../session/session.ts'
+import { nextMark } from './listens.ts'
 import { pinsOf } from './mobility.ts'
 import { resumeSession, uninterrupted } from './resume.ts'
 
@@ -23,12 +24,22 @@ export function followWriteNode(session: PooledSession, server: ServerConnection
   const node = destinationOf(session, server)
   if (node === undefined || node === server.target.node) return undefined
   const { mobility, reasons } = pinsOf(session)
-  if (mobility === 'movable') {
-    session.dropServer()
-    return resumeSession(session)
-  }
+  if (mobility === 'movable') return moveSession(session, server)
   if (!server.isLeaving && !session.isWarnedOfSplit) warnOfSplit(session, reasons)
   return undefined
+}
+
+async function moveSession(session: PooledSession, server: ServerConnection): Promise<void> {
+  const { listens, cursor } = session.carried
+  // A new listener may lack its first mark, and another may have received a notification that the journal lacks.
+  if (listens.size > 0 && !cursor.isAtMark) {
+    const closed = new AbortController()
+    server.onceClosed(() => closed.abort())
+    await uninterrupted(session, (limit) => nextMark(session, AbortSignal.any([limit, closed.signal])))
+    if (session.server !== server || server.lost) return
+  }
+  session.dropServer()
+  await resumeSession(session)
 }
 
 const destinationOf = (

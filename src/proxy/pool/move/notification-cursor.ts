@@ -50,6 +50,11 @@ export class NotificationCursor {
   /** What the client has received since the mark, by channel. */
   readonly #received = new Map<string, Received>()
 
+  /** True if the client has received nothing since a mark. The journal then certainly has all that it lacks. */
+  get isAtMark(): boolean {
+    return this.mark !== undefined && this.#received.size === 0
+  }
+
   /** Returns false if the client must not get the notification. */
   record(notification: Notification): boolean {
     if (notification.channel !== markChannel) {

@@ -3,12 +3,13 @@
  *
  * Contract
  * 1. The session keeps its advisory locks, LISTEN, PREPARE and PID. Its client notices only a delay.
- * 2. If any step fails, the session ends (57P01), before the cluster gives its parked locks to another session.
+ * 2. While the steps run, the pool renews the lease of the parked locks and PID. If a step or the renewal fails, the session ends (57P01),
+ *    before the cluster gives its locks to another session.
  * 3. It loses only the prepared statements that it could not execute anyway.
  *
  * @module
  */
-import { lockLeaseMs, sessionMoveMsMax } from '../../../core/write-nodes.ts'
+import { sessionMoveMsMax } from '../../../core/write-nodes.ts'
 import { noticeResponse } from '../../../wire/pgwire/errors.ts'
 import { AllwriteError } from '../../../core/errors.ts'
 import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
@@ -22,12 +23,11 @@ import { NodeLaggingError, restoreSessionState } from '../session/restore-state.
 import type { PooledSession } from '../session/session.ts'
 import { resumeListens } from './listens.ts'
 import { immovablePins, lockPin, pidPin, pinsOf } from './mobility.ts'
+import { renewLease } from './parked-lease.ts'
 import { readMovableState, run } from './state.ts'
 
 /** The session's timeouts are meant for its own statements. */
 const noTimeouts = ['statement_timeout', 'lock_timeout', 'transaction_timeout'].map((name) => [name, '0'] as const)
-/** Leaves the client time to learn that it has lost its locks. In ms. */
-const parkedMoveMsMax = lockLeaseMs - 2_000
 
 /** @throws SessionEnd if the session has state that cannot leave its connection */
 export function requireMovable(session: PooledSession): void {
@@ -53,9 +53,11 @@ export async function resumeSession(session: PooledSession): Promise<void> {
   if (carried.isEmpty) return carried.release()
   requireMovable(session)
   try {
-    await uninterrupted(session, async (signal, limitTo) => {
-      const sinceMs = performance.now() - (await requireParked(session))
-      if (parkedPinsOf(session).length > 0) limitTo(parkedMoveMsMax - sinceMs)
+    await uninterrupted(session, async (limit) => {
+      const parkedAtMs = await requireParked(session)
+      const pins = parkedPinsOf(session)
+      using lease = pins.length === 0 ? undefined : renewLease(parkedAtMs, () => carried.parkAgain(), pins)
+      const signal = lease ? AbortSignal.any([limit, lease.signal]) : limit
       while (!(await tryToResume(session, signal))) await requireParked(session)
     })
   } catch (thrown) {
@@ -64,28 +66,19 @@ export async function resumeSession(session: PooledSession): Promise<void> {
 }
 
 /**
- * Runs a step of a move within a time limit, which `limitTo` replaces. A cancel request must not hit the pool's own statements, so only that
+ * Runs a step of a move within a time limit. A cancel request must not hit the pool's own statements, so only that
  * limit and the end of the session abort the signal.
  */
 export async function uninterrupted(
   session: PooledSession,
-  work: (signal: AbortSignal, limitTo: (ms: number) => void) => Promise<void>,
+  work: (signal: AbortSignal) => Promise<void>,
 ): Promise<void> {
   const limit = new AbortController()
-  let timer: NodeJS.Timeout | undefined
-  const limitTo = (ms: number): void => {
-    clearTimeout(timer)
-    timer = setTimeout(() => limit.abort(restoreStateError('The move to another node timed out.')), Math.max(ms, 0))
-  }
-  limitTo(sessionMoveMsMax)
-  try {
-    await whileWaiting(session, (signal) => {
-      signal.addEventListener('abort', () => session.killed && limit.abort(session.killed))
-      return work(limit.signal, limitTo)
-    })
-  } finally {
-    clearTimeout(timer)
-  }
+  using _ = setTimeout(() => limit.abort(restoreStateError('The move to another node timed out.')), sessionMoveMsMax)
+  await whileWaiting(session, (signal) => {
+    signal.addEventListener('abort', () => session.killed && limit.abort(session.killed))
+    return work(limit.signal)
+  })
 }
 
 /** A borrow timeout would otherwise fail only the statement. */
@@ -106,6 +99,7 @@ async function requireParked(session: PooledSession): Promise<number> {
 /** Returns false if the new node has failed too. */
 async function tryToResume(session: PooledSession, signal: AbortSignal): Promise<boolean> {
   const { carried, context } = session
+  signal.throwIfAborted()
   const server = await context.connections.borrow({ ...requestOf(session), isMoving: true }, signal)
   server.lendTo(session)
   const timedOut = Promise.withResolvers<never>()
