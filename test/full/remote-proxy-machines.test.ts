@@ -13,6 +13,7 @@ import { needsEtcd } from '#testing/etcd.ts'
 import { installCopy } from '#testing/releases.ts'
 import { createProxyArgs, startRemoteProxy, type TestProxy } from '#testing/remote-proxy.ts'
 import {
+  powerOff,
   startMachine,
   waitForAllMachinesServing,
   waitForVotingMembers,
@@ -35,11 +36,6 @@ const m = (number: number): Machine => machines[number - 1] ?? assert.fail(`m${n
 const makeWriteNode = ({ cluster, node }: Machine) => cluster.command(['write-node', `n${node}`])
 const writeNode = async (): Promise<string> =>
   JSON.parse(await m(2).cluster.command(['status', '--json'])).writeNodes[0].node
-
-async function powerOff({ host, cluster }: Machine): Promise<void> {
-  bed.unplug(host)
-  await cluster.killEverything()
-}
 
 async function settle(): Promise<void> {
   await waitForAllMachinesServing(machines)
@@ -120,7 +116,7 @@ test('clients keep their sessions and see no error while each machine is powered
     for (const machine of machines) {
       await makeWriteNode(machine)
       await progress()
-      await powerOff(machine)
+      await powerOff(bed, machine)
       await progress()
       bed.heal()
       await machine.cluster.restart()
@@ -199,7 +195,7 @@ test(
     const read = async (at: string) =>
       (await withClient(at, (one) => one.query('select min(n) from counters'))).rows[0].min
     assert.deepEqual([await read(url), await read(m(1).cluster.url)], [0, -1])
-    await powerOff(m(3))
+    await powerOff(bed, m(3))
     await proxy.waitFor(/the machine has missed a recovery/)
     await assert.rejects(read(url))
   },

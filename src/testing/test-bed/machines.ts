@@ -7,7 +7,7 @@
 import assert from 'node:assert/strict'
 import { fetchMemberStatus, moveLeader } from '../../etcd/index.ts'
 import type { EtcdAddress } from '../../journal/etcd/address.ts'
-import type { Host } from './network-namespaces.ts'
+import type { Host, TestBed } from './network-namespaces.ts'
 import { connectEventual } from '../cluster-client.ts'
 import { startCluster } from '../cluster.ts'
 import type { Cluster } from '../cluster.ts'
@@ -130,6 +130,36 @@ export const waitForVotingMembers = (machines: readonly Pick<Machine, 'cluster'>
 /** Waits until every machine reports that all nodes are serving. */
 export const waitForAllMachinesServing = async (machines: readonly Machine[]): Promise<void> => {
   for (const { cluster } of machines) await waitForAllServing(cluster)
+}
+
+/** Waits until all nodes serve and all etcd members run, so that the cluster survives the next loss. */
+export const waitForFullHealth = async (machines: readonly Machine[]): Promise<void> => {
+  await waitForAllMachinesServing(machines)
+  await waitForEtcdLeader(machines)
+}
+
+/** Starts a cluster on the first three hosts. The stack disposes of it. */
+export const startThreeMachines = async (bed: TestBed, stack: AsyncDisposableStack): Promise<readonly Machine[]> => {
+  const machines: Machine[] = []
+  for (const host of bed.hosts.slice(0, 3)) {
+    machines.push(await startMachine(host, host.number, machines[0]))
+    stack.use(machines.at(-1)!.cluster)
+  }
+  stack.defer(() => bed.heal())
+  await waitForVotingMembers(machines)
+  await waitForFullHealth(machines)
+  return machines
+}
+
+/** Disconnects a machine and kills its processes, so that none of its connections is closed. */
+export const powerOff = (bed: TestBed, { host, cluster }: Machine): Promise<void> => {
+  bed.unplug(host)
+  return cluster.killEverything()
+}
+
+export const powerOn = (bed: TestBed, { cluster }: Machine): Promise<void> => {
+  bed.heal()
+  return cluster.restart()
 }
 
 /** Asserts that all nodes are equal, and that each has every acknowledged row of the load, without duplicates. */
