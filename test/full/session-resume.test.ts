@@ -7,7 +7,7 @@ import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { waitForAllServing } from '#testing/convergence.ts'
 import { outcomeOf } from '#testing/errors.ts'
-import { until } from '#testing/wait.ts'
+import { runFor, until } from '#testing/wait.ts'
 
 const skip = needsCluster
 let cluster: Cluster
@@ -93,6 +93,33 @@ test('a cancel while a session resumes changes no lock count', { skip }, async (
   await operator.query('select pg_advisory_unlock(6)')
   await moving
   for (const held of [true, false]) assert.equal(await value(leader, 'select pg_advisory_unlock(5)'), held)
+})
+
+test('a move that takes longer than any lease is only a pause', { skip }, async () => {
+  const leader = await open('select pg_advisory_lock(8)')
+  const [pid, next] = [await value(leader, 'select pg_backend_pid()'), 3 - (await nodeOf(leader))]
+  const [operator, standby] = [await connectTo(cluster.urlOf(next)), await open('select')]
+  opened.push(operator)
+  await operator.query(`set allwrite.advisory_locks = 'node'; select pg_advisory_lock(8)`)
+  const events: string[] = []
+  const granted = standby.query('select pg_advisory_lock(8)').then(() => events.push('granted'))
+  const moving = cluster.command(['write-node', `n${next}`])
+  // A parked lock or PID expires after 12 s.
+  await runFor(15_000)
+  await operator.query('select pg_advisory_unlock(8)')
+  await moving
+  assert.deepEqual([await nodeOf(leader), await value(leader, 'select pg_backend_pid()'), events], [next, pid, []])
+  assert.equal(await value(leader, 'select pg_advisory_unlock(8)'), true)
+  await granted
+})
+
+test('a listener survives a planned move after a notification that has stayed on its node', { skip }, async () => {
+  const listener = await open('listen local')
+  const heard = once(listener, 'notification')
+  await open(`do $$ begin execute 'not' || 'ify local'; end $$`)
+  await heard
+  await move(listener)
+  assert.equal(await value(listener, 'select pg_listening_channels()'), 'local')
 })
 
 test('a try-lock does not wait for a lock, so lock_timeout does not fail it', { skip }, async () => {
