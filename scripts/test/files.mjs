@@ -19,6 +19,7 @@ const aloneFiles = [
   'full/concurrently',
   'full/disk-full',
   'full/endpoints',
+  'full/gone-clients',
   'full/hung',
   'full/join',
   'full/kubernetes/pods',

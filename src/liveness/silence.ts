@@ -20,6 +20,11 @@ export const unreachableMsMax = 1_250
  * (control/machines/machine-silence.ts).
  */
 export const outageMsMin = 250
+/**
+ * If a majority of the machines has had no response from a machine's kernel for this many ms, that machine is _gone_, and the clients of
+ * its proxies lose their advisory locks (ADR 121). If it is only partitioned, it has ended their sessions after {@link unreachableMsMax}.
+ */
+export const goneMsMin = unreachableMsMax + 1_000
 /** The interval between a supervisor's heartbeats to the other machines, in ms. */
 export const heartbeatMs = 100
 /** After this silence, the clients that cannot continue elsewhere are disconnected too. */

@@ -24,5 +24,10 @@ export const connectionIdPrefix = (node: number): string => `a11c${node.toString
 /**
  * Generates a secret id for a row of `allwrite.connection`: 32 hexadecimal digits. The prefix identifies the node that
  * removes the row if it is abandoned.
+ * @param machine that of the proxy, which the next six digits identify, or 0
  */
-export const newConnectionId = (node: number): string => connectionIdPrefix(node) + randomBytes(12).toString('hex')
+export const newConnectionId = (node: number, machine = 0): string =>
+  connectionIdPrefix(node) + machine.toString(16).padStart(6, '0') + randomBytes(9).toString('hex')
+
+/** Returns the machine of the proxy that has opened a connection, or 0. */
+export const machineOfConnection = (id: string): number => Number.parseInt(id.slice(8, 14), 16)

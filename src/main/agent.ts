@@ -85,6 +85,7 @@ const run = async (): Promise<void> => {
   let ending = false
   let cutOffAtMs = -Infinity
   let failed: { readonly nodes: readonly number[]; readonly atMs: number } = { nodes: [], atMs: -Infinity }
+  const goneMachineListeners = new Set<(machines: readonly number[]) => void>()
   let { clusterVersion } = config
   const awsConfig = createAwsConfigSource(join(clusterDir, 'aws.json'))
 
@@ -137,7 +138,10 @@ const run = async (): Promise<void> => {
   for (const name of ['SIGTERM', 'SIGINT'] as const) process.on(name, () => onStop(0))
   onMessage = (message) => {
     if (message.type === 'stop') onStop(message.drainMs)
-    if (message.type === 'failed_nodes') failed = { nodes: message.nodes, atMs: performance.now() }
+    if (message.type === 'failed_nodes') {
+      failed = { nodes: message.nodes, atMs: performance.now() }
+      if (message.goneMachines?.length) for (const listener of goneMachineListeners) listener(message.goneMachines)
+    }
     if (message.type === 'cut_off') {
       cutOffAtMs = performance.now()
       sessions?.abandonWaiting()
@@ -241,6 +245,7 @@ const run = async (): Promise<void> => {
     history: () => readAgentConfig(path).history,
     isCutOff: () => performance.now() - cutOffAtMs < cutOffMs,
     hasFailed: (node) => failed.nodes.includes(node) && performance.now() - failed.atMs < failedMs,
+    goneMachineListeners,
     addresses: () =>
       readAgentConfig(path).peers.map(({ node, listenPort }) => ({
         node,

@@ -115,6 +115,10 @@ export interface EndpointRoutes {
   readonly isOnlyProxy: boolean
   /** True if this machine is known to be unable to reach the journal. */
   readonly isIsolated: boolean
+  /** The number of the cluster's machine on which this proxy runs, or 0 if there is none. */
+  readonly machine: number
+  /** True if the other machines may give away the advisory locks of this proxy's clients (ADR 121). */
+  readonly isPartitioned: boolean
   /** True during a pause (PAUSE). A client that wants to start a transaction waits for `available`. */
   readonly paused: boolean
   /** True if this machine is in a secondary region. */

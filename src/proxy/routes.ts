@@ -167,6 +167,12 @@ export function createRoutes(options: RoutesOptions): Routes {
     get isIsolated() {
       return view.isolated
     },
+    get machine() {
+      return view.machine?.number ?? 0
+    },
+    get isPartitioned() {
+      return view.machine?.isPartitioned ?? false
+    },
     update(next) {
       const before = view
       const couldTake = before.paused ? [] : before.nodes.filter(mayTake).map(({ id }) => id)

@@ -70,6 +70,8 @@ export const viewSchema = lenient.object({
   writeNodes: lenient.optional(writeNodesSchema),
   /** True if the cluster has no other proxy, so that this one knows of every commit that an endpoint has acknowledged. */
   hasOneProxy: lenient.flag,
+  /** The proxy's own machine (control/machines/reachability.ts). Absent for a remote proxy, and in release 0.5.0. */
+  machine: lenient.optional(v.object({ number: lenient.count, isPartitioned: lenient.flag })),
   /** True while new work is paused. */
   paused: lenient.flag,
   /**

@@ -161,8 +161,12 @@ const parentMessageSchema = v.variant('type', [
   v.object({ type: v.literal('drain'), wanted: flag }),
   // To an agent: this machine has been without quorum for some time. Repeated for as long as that lasts.
   v.object({ type: v.literal('cut_off') }),
-  // To an agent: these nodes are down or unresponsive. Repeated for as long as there are any.
-  v.object({ type: v.literal('failed_nodes'), nodes: listOf(wholeNumber) }),
+  // To an agent: these nodes are down or unresponsive, and these machines are gone (ADR 121). Repeated for as long as there are any.
+  v.object({
+    type: v.literal('failed_nodes'),
+    nodes: listOf(wholeNumber),
+    goneMachines: v.optional(listOf(wholeNumber)),
+  }),
   // To the journal: the etcd membership has changed.
   v.object({ type: v.literal('etcd'), address: text }),
   // To the journal: the configuration has changed. It closes and reopens with it, in the same process.

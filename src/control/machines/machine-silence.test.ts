@@ -7,7 +7,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { openBlackHole } from '../../journal/testing/black-hole.ts'
-import { heartbeatMs, outageMsMin, silentMsMax, unreachableMsMax } from '../../liveness/silence.ts'
+import { goneMsMin, heartbeatMs, outageMsMin, silentMsMax, unreachableMsMax } from '../../liveness/silence.ts'
 import { historyOf } from '../regions/epochs.ts'
 import { watchMachineSilence, type MachineSilence } from './machine-silence.ts'
 import { followMachine } from './remote-machine.ts'
@@ -87,6 +87,25 @@ test('a stalled machine whose kernel accepts or refuses connections is not lost'
   equal(stalled.isLost || stalled.ms >= silentMsMax, false)
   using restarting = await watchUntil(refusing.port, isOver)
   equal(restarting.isLost, false)
+})
+
+test('a machine without an answer is out of reach long before it is gone', options, async () => {
+  await using hole = await openBlackHole()
+  let unansweredThenMs: number | undefined
+  using _ = await watchUntil(hole.port, ({ isOutOfReach, unansweredMs }) => {
+    if (isOutOfReach) unansweredThenMs ??= unansweredMs
+    return unansweredMs >= goneMsMin
+  })
+  ok(unansweredThenMs !== undefined && unansweredThenMs < goneMsMin)
+})
+
+test('a stalled machine stays in reach of a busy observer, until its kernel accepts no more', options, async () => {
+  const { server, port } = await listen()
+  let accepted = 0
+  server.on('connection', () => ++accepted === 8 && server.close())
+  using silence = await watchUntil(port, ({ isOutOfReach }) => (block(110), isOutOfReach))
+  equal(accepted, 8)
+  equal(silence.unansweredMs, 0)
 })
 
 test(

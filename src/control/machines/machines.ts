@@ -46,6 +46,7 @@ import { createSharedState, readUnsharedDocuments, type SharedState } from './sh
 import { makeToken } from './token.ts'
 import type { MachinesOptions } from './options.ts'
 import { OtherMachines } from './other-machines.ts'
+import type { Reachability } from './reachability.ts'
 import { JournalEtcd } from './journal-etcd.ts'
 import { PeerWatch } from './peer-watch.ts'
 import { missingCopy, requireOtherCopy } from './copies.ts'
@@ -55,6 +56,7 @@ export interface Machines extends AsyncDisposable {
   /** The process that connects to the other machines. It runs once other machines can join. */
   readonly link: Child
   readonly others: readonly RemoteMachine[]
+  readonly reachability: Reachability
   /** The status of all machines, or undefined if this is the only one. */
   readonly status: readonly MachineStatus[] | undefined
   /** The machine that hosts the leader of the cluster's own etcd, if there is one. */
@@ -173,6 +175,10 @@ class ClusterMachines implements Machines {
       isServing: () => options.isUp() && options.isJournalConnected() && controller.role === 'holder',
     })
     this.#peerWatch = new PeerWatch({ options, registry, others, peerList, signal })
+  }
+
+  get reachability(): Reachability {
+    return this.#others.reachability
   }
 
   get others(): readonly RemoteMachine[] {

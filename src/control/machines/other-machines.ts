@@ -10,6 +10,7 @@ import { socketsIn } from '../data-dir/socket-dir.ts'
 import { regionOf } from '../regions/index.ts'
 import type { OpenRegions } from '../regions/open.ts'
 import type { ClusterVersion } from '../upgrade/cluster-version.ts'
+import { Reachability } from './reachability.ts'
 import type { RegistryCache } from './registry-cache.ts'
 import { followMachine, type RemoteMachine } from './remote-machine.ts'
 import { holdersOf } from './registry.ts'
@@ -19,6 +20,9 @@ export class OtherMachines {
   readonly #options: MachinesOptions
   readonly #registry: RegistryCache
   readonly #followed = new Map<number, RemoteMachine>()
+  /** Those of this machine's region. */
+  #near: readonly RemoteMachine[] = []
+  readonly reachability = new Reachability(() => ({ own: this.#options.cluster.file.machine ?? 0, peers: this.#near }))
 
   constructor(options: MachinesOptions, registry: RegistryCache) {
     this.#options = options
@@ -87,13 +91,12 @@ export class OtherMachines {
           history: () => regions.controller.history,
           // A distant machine answers a handshake late. A node of an earlier release would not notice so short a pause.
           mayBeLost: () => regionOf(entry) === regions.own && version.current >= clusterVersions['0.6.0'],
-          hasMajoritySince: (ms) => {
-            const near = this.all.filter((other) => regionOf(other.entry) === regions.own)
-            return 2 * (1 + near.filter(({ heardMs }) => heardMs > ms).length) > 1 + near.length
-          },
+          hasMajoritySince: (ms) =>
+            2 * (1 + this.#near.filter(({ heardMs }) => heardMs > ms).length) > 1 + this.#near.length,
         }),
       )
     }
+    this.#near = this.all.filter(({ entry }) => regionOf(entry) === regions.own)
   }
 
   [Symbol.dispose](): void {

@@ -12,7 +12,7 @@ import { sendControlRequest } from '../ipc/control-client.ts'
 import type { ControlResponse, ControlRequest, ControlSuccess, ProgressCallback } from '../ipc/control-server.ts'
 import { handoverStateOf } from '../ipc/messages.ts'
 import { suspectMs } from '../../liveness/failure-detector.ts'
-import { hungMsMax, silentMsMax } from '../../liveness/silence.ts'
+import { goneMsMin, hungMsMax, silentMsMax, unreachableMsMax } from '../../liveness/silence.ts'
 import { wouldServe, type MachineDetails, type MachineReport, type NodeReport } from '../supervisor/node-report.ts'
 import { historyOf } from '../regions/epochs.ts'
 import type { MachineStatus, NodeState, NodeStatus } from '../status.ts'
@@ -27,6 +27,11 @@ export interface RemoteMachine extends Disposable {
   readonly isLive: boolean
   /** True if the machine has lost its power or its network (machine-silence.ts). Its nodes count as silent, even while it is live. */
   readonly isLost: boolean
+  /** See machine-silence.ts. They are false and 0 for a machine that cannot be lost. */
+  readonly isOutOfReach: boolean
+  readonly unansweredMs: number
+  /** From the latest report, if that is current. */
+  readonly unanswered: MachineReport['unanswered']
   /** The time of its latest report or heartbeat, by `performance.now()`. */
   readonly heardMs: number
   /** From the latest report, however old it is. */
@@ -72,6 +77,12 @@ export interface RemoteMachineOptions {
 
 /** The delay before the next connection attempt, in ms. */
 const againMs = 500
+
+/** The time of three reports, in ms. */
+const currentMsMax = 750
+
+/** Changes whenever the time without an answer has a new consequence (reachability.ts). */
+const stageOf = (ms: number): string => `${ms >= unreachableMsMax} ${ms >= goneMsMin}`
 
 const unknownSoftware: Software = { release: 'unknown', versionMax: 0, isReady: false }
 
@@ -129,6 +140,8 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
   const reportOf = (node: number) => (isOfOtherHistory() ? undefined : last?.report.nodes.find(({ id }) => id === node))
   const isLost = (): boolean => silence.isLost && options.mayBeLost()
   const isSuspect = (): boolean => silence.isSuspect && options.mayBeLost()
+  const isOutOfReach = (): boolean => silence.isOutOfReach && options.mayBeLost()
+  const unansweredMs = (): number => (last !== undefined && options.mayBeLost() ? silence.unansweredMs : 0)
   const silentMs = (): number => Math.max(silence.ms, isLost() ? silentMsMax : isSuspect() ? suspectMs : 0)
   const stateOf = (node: number): NodeState => {
     const reported = reportOf(node)
@@ -138,6 +151,7 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
   const poll = (): void => {
     const now = (last?.report.nodes ?? [])
       .map(({ id, draining, word }) => `${id} ${stateOf(id)} ${draining} ${handoverStateOf(word)} ${isSuspect()}`)
+      .concat(String(isOutOfReach()), [unansweredMs(), ...Object.values(last?.report.unanswered ?? {})].map(stageOf))
       .join()
     if (now === shown) return
     shown = now
@@ -163,6 +177,15 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     },
     get isLost() {
       return isLost()
+    },
+    get isOutOfReach() {
+      return isOutOfReach()
+    },
+    get unansweredMs() {
+      return unansweredMs()
+    },
+    get unanswered() {
+      return last && performance.now() - last.at < currentMsMax ? last.report.unanswered : undefined
     },
     get heardMs() {
       return heardMs

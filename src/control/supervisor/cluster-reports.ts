@@ -187,6 +187,7 @@ export class ClusterReports {
       judge: (nodes) => this.#detector.judge(nodes, performance.now()),
       // A remote proxy can commit while it has no channel to this supervisor, so a token is enough to count.
       hasOneProxy: machines.others.length === 0 && this.#sources.proxies.tokens.verifiers.length === 0,
+      machine: { number: cluster.file.machine ?? 0, isPartitioned: machines.reachability.isPartitioned },
       branches: this.#branches(),
       pin: this.#pin(),
       writeNodes: this.#writeNodes(),
@@ -265,6 +266,7 @@ export class ClusterReports {
       isStopping: this.#sources.state() === 'stopping',
       details: this.details(),
       peers: machines.peers,
+      unanswered: machines.reachability.unanswered,
       software: machines.version.software,
       settings: this.#sources.settings().report,
       nodes: ownNodes(this.#parts).map((slot) => {

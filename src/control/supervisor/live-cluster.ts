@@ -235,9 +235,10 @@ class ClusterServices {
 
   #reportFailedNodes(): void {
     const nodes = allNodes(this.#parts).flatMap(({ id, state }) => (failedStates.has(state) ? id : []))
-    if (nodes.length === 0 && !this.#hasFailedNodes) return
+    const goneMachines = this.#parts.machines.reachability.gone
+    if (nodes.length === 0 && goneMachines.length === 0 && !this.#hasFailedNodes) return
     this.#hasFailedNodes = nodes.length > 0
-    for (const { child } of ownNodes(this.#parts)) child.send({ type: 'failed_nodes', nodes })
+    for (const { child } of ownNodes(this.#parts)) child.send({ type: 'failed_nodes', nodes, goneMachines })
   }
 
   async #setPaused(wanted: boolean): Promise<void> {

@@ -55,6 +55,8 @@ export interface MachineReport {
   readonly isStopping: boolean
   readonly details: MachineDetails
   readonly software: Software
+  /** By machine, how long its kernel has not answered this one, in ms (machines/reachability.ts). Release 0.5.0 omits it. */
+  readonly unanswered?: Readonly<Record<number, number>>
   /** Absent unless the machine runs with a peer list. */
   readonly peers?: readonly string[] | undefined
   /** Absent if the machine is waiting for its journal. */

@@ -51,6 +51,13 @@ export const pinnedLostError = (reasons: Iterable<string>): AllwriteError =>
     hint: 'Reconnect.',
   })
 
+export const partitionedError = (): AllwriteError =>
+  new AllwriteError('unavailable', 'terminating connection because its advisory locks may be lost', {
+    sqlState: '57P01',
+    detail: 'This machine has lost contact with a majority of the machines.',
+    hint: 'Connect to another machine.',
+  })
+
 export const nodeLostError = (): AllwriteError =>
   new AllwriteError('unavailable', 'terminating connection because its node was lost', {
     sqlState: '57P01',

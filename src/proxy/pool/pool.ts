@@ -72,6 +72,7 @@ import { jointControls } from './joint-controls.ts'
 import { alone, type LoginNames, type Member, type Siblings } from './siblings.ts'
 import { MoveControl } from './move/control.ts'
 import { renewMarks } from './move/listens.ts'
+import { watchPartitions } from './move/partition.ts'
 import { errorFrame, idleError, terminatedError } from './errors.ts'
 import { AdmissionControl, type AdmissionCounts } from './admission/control.ts'
 import { LockRecovery } from './replay/lock-recovery.ts'
@@ -194,6 +195,7 @@ class ThreadPool implements Pool {
   readonly #moveControl: MoveControl
   readonly #writerClients: SharedNumbers<'clients'>
   readonly #sweep: NodeJS.Timeout
+  readonly #stopWatchingPartitions: () => void
   #nextGrantMs = 0
   #awaitedOutcomes = 0
 
@@ -330,6 +332,7 @@ class ThreadPool implements Pool {
     })
     this.#sweep = setInterval(() => this.#maintain(), options.sweepMs ?? sweepMs)
     this.#sweep.unref()
+    this.#stopWatchingPartitions = watchPartitions(options.routes, () => this.#sessions.keys())
   }
 
   accept(socket: Socket): void {
@@ -392,6 +395,7 @@ class ThreadPool implements Pool {
 
   async close(): Promise<void> {
     clearInterval(this.#sweep)
+    this.#stopWatchingPartitions()
     this.#balance.close()
     this.#context.admission.close()
     const sessions = [...this.#sessions.keys()]
@@ -711,7 +715,7 @@ class ThreadPool implements Pool {
 
   /** @param options start-up options that precede the client's own */
   async #open(target: Target, poolKey: PoolKey, options: string): Promise<ServerConnection> {
-    const id = this.#counts ? newConnectionId(target.node) : undefined
+    const id = this.#counts ? newConnectionId(target.node, this.#options.routes.machine) : undefined
     const { database } = poolKey
     const parameters = this.#vouchedParameters(poolKey, withOptions(poolKey.parameters, options), id ?? '')
     const login = await this.#credentials.login(target, poolKey, parameters)

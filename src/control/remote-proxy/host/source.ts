@@ -81,7 +81,7 @@ export class RemoteSource implements ClusterSource, Disposable {
       host: this.#openTunnel(node.id),
       far: zone !== undefined && zone !== machines.find(({ nodes }) => nodes.includes(node.id))?.zone,
     })
-    this.#publish({ ...view, hasOneProxy: false, nodes: view.nodes.map(localize) })
+    this.#publish({ ...view, hasOneProxy: false, machine: undefined, nodes: view.nodes.map(localize) })
   }
 
   /** Returns the path of the node's socket. */

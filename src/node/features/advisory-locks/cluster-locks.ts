@@ -13,7 +13,8 @@
  * 4. wait-monitor.ts checks long waits for cross-node deadlocks.
  * 5. A pooled session can take its locks to another node (takeover.ts). A backend that waited behind it is then denied its
  *    confirmation, and requests the lock again.
- * 6. A node's other locks are revoked only if it has been unresponsive for a long time. Its sessions that held a lock can
+ * 6. The locks of a proxy whose machine is gone are released at once (gone-proxies.ts).
+ * 7. A node's other locks are revoked only if it has been unresponsive for a long time. Its sessions that held a lock can
  *    then no longer commit, because their records depend on a key that the revocation changes.
  *
  * Failure cases: if a connection is lost, the agent exits, which ends all of its grants.
@@ -28,6 +29,7 @@ import {
   type SessionUpcalls,
   type UpcallSource,
 } from '../../feature-api.ts'
+import { createGoneProxyRelease, type GoneProxiesOptions } from './gone-proxies.ts'
 import { createLockCache } from './lock-cache.ts'
 import { createLockRows, lockLeases, type LockRows } from './lock-rows.ts'
 import { createLockSession, type LockHolder, type LockSessionOptions } from './lock-session.ts'
@@ -45,6 +47,7 @@ export interface ClusterLocksOptions extends LeaseServices {
   /** Called when another node has expired this node's locks. */
   readonly onTaken: () => void
   readonly mayList: LockSessionOptions['mayList']
+  readonly hasFailed: GoneProxiesOptions['hasFailed']
 }
 
 export interface ClusterLocks {
@@ -52,6 +55,8 @@ export interface ClusterLocks {
   enter(session: UpcallSource): SessionUpcalls
   /** Lists the sessions that wait until this node may grant them a lock. */
   readonly lockReports: LockReporter
+  /** Releases the locks of the proxies on these machines, which are gone. */
+  readonly releaseLocksOf: (machines: readonly number[]) => void
   /** Releases the locks that this node held before its agent restarted. */
   releaseStaleLocks(): Promise<void>
   close(): void
@@ -62,8 +67,8 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
   const fence = options.fenceOf(node)
   const locks = createLockCache(node, now)
   const holders = new Set<LockHolder>()
-  /** The takeovers that wait for the next round. */
-  const takeovers: ((rows: LockRows) => Promise<void>)[] = []
+  /** The steps that wait for the next round. */
+  const steps: ((rows: LockRows) => Promise<void>)[] = []
   let closed = false
   let running = false
   let again = false
@@ -93,7 +98,7 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
 
   const round = async (): Promise<void> => {
     const { rows } = await open()
-    for (const takeover of takeovers.splice(0)) await takeover(rows)
+    for (const step of steps.splice(0)) await step(rows)
     await rounds.exchange(rows)
     await monitor.poll(rows)
     await rounds.releaseUnused(rows)
@@ -129,11 +134,13 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
     })
   }
 
-  const takeOver: LockSessionOptions['takeOver'] = (claims, to) =>
+  const inRound = <Result>(step: (rows: LockRows) => Promise<Result>): Promise<Result> =>
     new Promise((resolve) => {
-      takeovers.push(async (rows) => resolve(await takeOverLocks(rows, locks, claims, to)))
+      steps.push(async (rows) => resolve(await step(rows)))
       kick()
     })
+  const takeOver: LockSessionOptions['takeOver'] = (claims, to) =>
+    inRound((rows) => takeOverLocks(rows, locks, claims, to))
 
   const stopWatching = watchLeases(options, lockLeases(node), onLost)
   changes.onChange(() => {
@@ -143,6 +150,11 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
     options.onTaken()
     holders.forEach(({ end }) => end())
     locks.clear()
+    // The change may have taken only some of them. The rounds release the others.
+    void inRound(async (rows) => {
+      await options.whenApplied(fence.at)
+      for (const [id, state] of await rows.readOwn()) locks.update(locks.of(id), state)
+    })
   })
 
   return {
@@ -159,6 +171,7 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
           return { kind: 'advisory wait', pid, space: Number(space), key, shared }
         }),
       ),
+    releaseLocksOf: createGoneProxyRelease({ ...options, locks, holders, inRound }),
     releaseStaleLocks: async () => (await open()).rows.leave(),
     close() {
       closed = true

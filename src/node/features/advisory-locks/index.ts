@@ -1,5 +1,6 @@
 /** Cluster-wide advisory locks (cluster-locks.ts). */
 import { clusterVersions } from '../../../core/cluster-version.ts'
+import { nodeId } from '../../../core/ids.ts'
 import type { Feature, ServingHooks, ServingHost } from '../../feature-api.ts'
 import { createClusterLocks } from './cluster-locks.ts'
 import { hadLocksSql, lockTable } from './lock-rows.ts'
@@ -11,12 +12,15 @@ async function serve(host: ServingHost): Promise<ServingHooks> {
   const locks = createClusterLocks({
     ...host.leases('locks', lockTable),
     now: host.now,
+    hasFailed: (other) => host.hasFailed(nodeId(other)),
     mayList: () => host.clusterVersion() >= clusterVersions['0.6.0'],
     onTaken: () => log.warn({ database: name }, 'another node expired the advisory locks of this unresponsive node'),
   })
   host.lockReporters.add(locks.lockReports)
+  host.goneMachineListeners.add(locks.releaseLocksOf)
   host.onClose(() => {
     host.lockReporters.delete(locks.lockReports)
+    host.goneMachineListeners.delete(locks.releaseLocksOf)
     locks.close()
   })
   if ((await host.query(hadLocksSql, [node])).length > 0) await locks.releaseStaleLocks()

@@ -14,7 +14,14 @@ import {
   type Strength,
 } from './lock-state.ts'
 import { lockLeaseMs, orphanHolder, parkedHolder } from '../../../core/write-nodes.ts'
-import { heartbeatMs, isRolledBack, type InternalTransactions, type LeaseKind, type Query } from '../../feature-api.ts'
+import {
+  heartbeatMs,
+  isRolledBack,
+  type InternalTransactions,
+  type KeyChanges,
+  type LeaseKind,
+  type Query,
+} from '../../feature-api.ts'
 
 /** Identifies a lock as `space key`, with the values of pg_locks. See features/advisory-locks/schema.sql. */
 export type LockId = string
@@ -30,6 +37,8 @@ export interface LockUser {
 export interface LockRows {
   /** Returns the states of the given locks, and of the locks that this node holds and others wait for. */
   read(ids: readonly LockId[]): Promise<LockStates>
+  /** Returns the states of the locks that this node holds or waits for. */
+  readOwn(): Promise<LockStates>
   /** Returns the states of all locks that have waiters. */
   readContended(): Promise<LockStates>
   /**
@@ -37,8 +46,15 @@ export interface LockRows {
    * @param seemFree true if this node knows of no row for any of the locks
    */
   move(moves: ReadonlyMap<LockId, LockUpdate>, seemFree: boolean): Promise<LockStates>
-  /** Changes the locks that list one of the connections, and returns their resulting states. */
-  changeListed(connections: readonly string[], next: (id: LockId, state: LockState) => LockState): Promise<LockStates>
+  /**
+   * Changes the locks that list one of the connections, and returns their resulting states.
+   * @param fence a node's fence key, which the same transaction changes
+   */
+  changeListed(
+    connections: readonly string[],
+    next: (id: LockId, state: LockState) => LockState,
+    fence?: KeyChanges,
+  ): Promise<LockStates>
   /** Removes this node from all locks. */
   leave(): Promise<void>
   writeHeartbeat(): Promise<unknown>
@@ -185,6 +201,40 @@ export const lockLeases = (waiter: number): LeaseKind => ({
 })
 
 /**
+ * Turns a retryable error into a lost attempt. PostgreSQL itself may abort a transaction that waits for the apply
+ * worker.
+ */
+const ended = (thrown: unknown): { readonly lost: true } => {
+  if (!isRolledBack(thrown) && !(thrown instanceof Overtaken)) throw thrown
+  return { lost: true }
+}
+
+/** @param fence a node's fence key, which the transaction changes */
+const runTransaction = async <Result>(
+  internal: Pick<InternalTransactions, 'attempt'>,
+  work: (run: Run) => Promise<Result>,
+  fence?: KeyChanges,
+): Promise<Result> => {
+  const conditions = fence && [{ keys: fence.changes, names: lockTable, refusal: () => undefined }]
+  for (let i = 0; i < attemptsMax; i++) {
+    const attempted = await internal
+      .attempt(
+        (inTransaction) =>
+          work(async (text, values, name) => {
+            const { rows } = await inTransaction((client) =>
+              client.query<Record<string, string>>({ text, values: [...values], ...(name && { name }) }),
+            )
+            return rows
+          }),
+        conditions,
+      )
+      .catch(ended)
+    if (!attempted.lost) return attempted.result
+  }
+  throw new Error('could not update advisory locks because of repeated conflicts with other nodes')
+}
+
+/**
  * Creates the accessor for the lock table.
  * @param query runs on a connection that nothing else blocks
  * @param internal runs transactions that can be cancelled
@@ -194,30 +244,8 @@ export const createLockRows = (
   query: Query,
   internal: Pick<InternalTransactions, 'attempt'>,
 ): LockRows => {
-  /**
-   * Turns a retryable error into a lost attempt. PostgreSQL itself may abort a transaction that waits for the apply
-   * worker.
-   */
-  const ended = (thrown: unknown): { readonly lost: true } => {
-    if (!isRolledBack(thrown) && !(thrown instanceof Overtaken)) throw thrown
-    return { lost: true }
-  }
-  const transaction = async <Result>(work: (run: Run) => Promise<Result>): Promise<Result> => {
-    for (let i = 0; i < attemptsMax; i++) {
-      const attempted = await internal
-        .attempt((inTransaction) =>
-          work(async (text, values, name) => {
-            const { rows } = await inTransaction((client) =>
-              client.query<Record<string, string>>({ text, values: [...values], ...(name && { name }) }),
-            )
-            return rows
-          }),
-        )
-        .catch(ended)
-      if (!attempted.lost) return attempted.result
-    }
-    throw new Error('could not update advisory locks because of repeated conflicts with other nodes')
-  }
+  const transaction = <Result>(work: (run: Run) => Promise<Result>, fence?: KeyChanges): Promise<Result> =>
+    runTransaction(internal, work, fence)
   return {
     async read(ids) {
       // Each of this node's own moves causes a read without IDs.
@@ -226,16 +254,19 @@ export const createLockRows = (
         await query(`${stateSql} WHERE ${someSql} UNION ${wantedFromSql('$3')}`, [...columnsOf(ids), node]),
       )
     },
+    readOwn: async () => statesOf(await query(`${stateSql} WHERE ${concernsSql}`, [node])),
     readContended: async () => statesOf(await query(`${stateSql} WHERE waited`)),
     move: (moves, seemFree) => transaction((run) => move(run, moves, seemFree)),
-    changeListed: (connections, next) =>
-      transaction((run) =>
-        change(
-          run,
-          listsSql,
-          [connections],
-          (found) => new Map([...found].map(([id, state]) => [id, next(id, state)])),
-        ),
+    changeListed: (connections, next, fence) =>
+      transaction(
+        (run) =>
+          change(
+            run,
+            listsSql,
+            [connections],
+            (found) => new Map([...found].map(([id, state]) => [id, next(id, state)])),
+          ),
+        fence,
       ),
     leave: async () => void (await transaction((run) => removeNode(run, node))),
     writeHeartbeat: () => transaction((run) => run(heartbeatSql, [node])),

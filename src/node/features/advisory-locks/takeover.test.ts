@@ -2,6 +2,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { orphanHolder, parkedHolder } from '../../../core/write-nodes.ts'
 import { fc } from '../../../core/testing/property.ts'
+import { revoke } from './gone-proxies.ts'
 import {
   applyLockUpdate,
   atLeast,
@@ -12,6 +13,7 @@ import {
   strengthOf,
   type Acquirer,
   type Destination,
+  type Listing,
   type LockState,
 } from './lock-state.ts'
 import { parseClaim, takeOver } from './takeover.ts'
@@ -37,6 +39,16 @@ test('a waiter gets the lock if its holder’s pool frees it, or does not park i
   const state = removeDeadNode(acquire(acquire(freeLock, 1, session('a')), 3, session('b')), 1)
   assert.deepEqual(takeOver('1 7', state, parseClaim('a='), { node: parkedHolder }).holders, [3])
   assert.deepEqual(removeDeadNode(state, orphanHolder).holders, [3])
+})
+
+test('a waiter gets the lock of a proxy that is gone, unless another session has acquired it since', () => {
+  const held = acquire(acquire(freeLock, 1, session('a')), 3, session('b'))
+  const isGone = ({ connection }: Listing): boolean => connection === 'a'
+  assert.deepEqual([revoke(held, isGone).holders, revoke(held, isGone).listings], [[3], []])
+  const passedOn = applyLockUpdate(held, { node: 1, wants: 'none', confirms: [session('c')] })
+  assert.equal(revoke(passedOn, isGone), passedOn)
+  const shared = acquire(acquire(freeLock, 1, session('a', true)), 1, session('c', true))
+  assert.deepEqual(acquire(revoke(shared, isGone), 3, session('b')).holders, [1])
 })
 
 test('the move that obtains a free lock lists its session', () => {

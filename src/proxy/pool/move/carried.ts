@@ -184,7 +184,8 @@ export class CarriedState {
     locks: readonly string[],
   ): Promise<number | undefined> {
     const { routes } = this.#session.context
-    const isCutOff = (): boolean => routes.isIsolated || routes.any(new Set(lost ? [target.node] : [])) === undefined
+    const isCutOff = (): boolean =>
+      routes.isIsolated || routes.isPartitioned || routes.any(new Set(lost ? [target.node] : [])) === undefined
     if (isCutOff()) return Promise.resolve(undefined)
     const { promise, resolve } = Promise.withResolvers<number | undefined>()
     const stopWatching = routes.onReport(() => isCutOff() && resolve(undefined))

@@ -36,7 +36,7 @@ async function moveSession(session: PooledSession, server: ServerConnection): Pr
     const closed = new AbortController()
     server.onceClosed(() => closed.abort())
     await uninterrupted(session, (limit) => nextMark(session, AbortSignal.any([limit, closed.signal])))
-    if (session.server !== server || server.lost) return
+    if (session.killed || session.server !== server || server.lost) return
   }
   session.dropServer()
   await resumeSession(session)

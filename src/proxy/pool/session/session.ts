@@ -18,6 +18,7 @@ import { ClientInput, type ClientFrame } from '../../../login/client-input.ts'
 import { ClientOutput } from '../../../login/client-output.ts'
 import type { CurrentNode, PoolKey } from '../connections/connections.ts'
 import { CarriedState } from '../move/carried.ts'
+import { endIfPartitioned } from '../move/partition.ts'
 import { immovablePins, pinsOf } from '../move/mobility.ts'
 import { readNotification } from '../move/notification-cursor.ts'
 import { SessionRouter } from '../routing/router.ts'
@@ -309,6 +310,7 @@ export class PooledSession implements Borrower {
     if (report.change === 'discard sequences') this.state.sequences.forget()
     if (report.sequenceValues !== undefined) this.state.sequences.record(report.sequenceValues)
     if (report.deallocates !== undefined) this.#forwarder?.deallocations.push(report.deallocates)
+    if (report.lockChange !== undefined) endIfPartitioned(this)
   }
 
   #ready(status: number, buffer: Buffer, start: number, end: number): void {

@@ -64,6 +64,8 @@ export function fixedRoutes(nodes: readonly FixedNode[]): EndpointRoutes {
     onReport: () => () => undefined,
     isOnlyProxy: true,
     isIsolated: false,
+    machine: 0,
+    isPartitioned: false,
     paused: false,
     isSecondary: false,
     isCutOff: false,
