@@ -31,8 +31,9 @@ import {
 } from '../../feature-api.ts'
 import { createGoneProxyRelease, type GoneProxiesOptions } from './gone-proxies.ts'
 import { createLockCache } from './lock-cache.ts'
-import { createLockRows, lockLeases, type LockRows } from './lock-rows.ts'
+import { createLockRows, lockLeases, type LockRows, type LockStates } from './lock-rows.ts'
 import { createLockSession, type LockHolder, type LockSessionOptions } from './lock-session.ts'
+import { freeLock } from './lock-state.ts'
 import { takeOverLocks } from './takeover.ts'
 import { createLockWaitMonitor } from './wait-monitor.ts'
 import { createRounds, unusedLockRetentionMs } from './rounds.ts'
@@ -142,6 +143,11 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
   const takeOver: LockSessionOptions['takeOver'] = (claims, to) =>
     inRound((rows) => takeOverLocks(rows, locks, claims, to))
 
+  const resetLocks = (states: LockStates): void => {
+    for (const id of new Set([...locks.all.keys(), ...states.keys()]))
+      locks.update(locks.of(id), states.get(id) ?? freeLock)
+  }
+
   const stopWatching = watchLeases(options, lockLeases(node), onLost)
   changes.onChange(() => {
     if (locks.all.size > 0) kick()
@@ -149,11 +155,12 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
   fence.onChange(() => {
     options.onTaken()
     holders.forEach(({ end }) => end())
-    locks.clear()
-    // The change may have taken only some of them. The rounds release the others.
+    // A backend that waits for a response must still get one, or its session could not end.
+    resetLocks(new Map())
+    // The change may have taken only some of the locks. The rounds release the others.
     void inRound(async (rows) => {
       await options.whenApplied(fence.at)
-      for (const [id, state] of await rows.readOwn()) locks.update(locks.of(id), state)
+      resetLocks(await rows.readOwn())
     })
   })
 

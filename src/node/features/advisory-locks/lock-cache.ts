@@ -40,7 +40,6 @@ export interface LockCache {
   /** Stores the state read from the lock's row, and answers the requests that this state decides. */
   update(lock: Lock, state: LockState): void
   drop(id: LockId): void
-  clear(): void
 }
 
 export const createLockCache = (node: NodeId, now: () => number): LockCache => {
@@ -110,6 +109,5 @@ export const createLockCache = (node: NodeId, now: () => number): LockCache => {
       }
     },
     drop: (id) => void locks.delete(id),
-    clear: () => locks.clear(),
   }
 }
