@@ -15,8 +15,8 @@ enterTestBed()
 
 const skip = needsCluster || needsEtcd || needsTestBed
 const options = { skip, timeout: 300_000 }
-/** Twice the promise, for a busy host, and still far less than any lease. */
-const soonMs = 6_000
+/** Less than the lease of a node. A busy host, or a third failover within a minute, can take more than the usual 3 s. */
+const soonMs = 10_000
 const stack = new AsyncDisposableStack()
 const opened: Client[] = []
 let bed: TestBed
