@@ -34,9 +34,9 @@ test('a cut between two machines decides nothing', () => {
   deepEqual(verdictsOf(viewsOf(2, () => true)), [[false], [false]])
 })
 
-test('whatever the cuts, a machine that is gone for another knows that it is partitioned', () => {
+test('whatever the cuts, a machine that is gone for another knows that it is partitioned', async () => {
   const cuts = fc.array(fc.boolean(), { minLength: 36, maxLength: 36 })
-  fc.assert(
+  await fc.assert(
     fc.property(fc.integer({ min: 2, max: 6 }), cuts, (count, isCut) => {
       const views = viewsOf(count, (from, to) => isCut[6 * from + to]!)
       return views.flatMap(({ gone }) => gone).every((machine) => views[machine]!.isPartitioned)
