@@ -78,7 +78,14 @@ export type { Writeset } from './capture/writeset.ts'
 export { hiddenMessagePrefix } from './apply/internal-rows.ts'
 export { createCheckBypass } from './apply/sql-applier/check-bypass.ts'
 export { isResourceError, raisedLimits } from './apply/sql-applier/remedies.ts'
-export { keyColumns, rowChangeSql, tableOf, type Scope } from './apply/sql-applier/row-sql.ts'
+export {
+  keyColumns,
+  rowChangeSql,
+  tableOf,
+  textOf,
+  type Scope,
+  type SqlStatement,
+} from './apply/sql-applier/row-sql.ts'
 export type { SqlApplier } from './apply/sql-applier/sql-applier.ts'
 export { isDataError } from './apply/sql-applier/waivers.ts'
 export { hashText, packedHash, tableName } from './apply/table-set.ts'

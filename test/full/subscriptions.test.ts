@@ -47,6 +47,11 @@ const tables = [
   'create table loose (a text, b int)',
   'alter table loose replica identity full',
   'create table numbered (id bigint generated always as identity primary key, v text)',
+  `create type letter as enum ('a', 'b')`,
+  'create domain code as text',
+  'create table ticket (code code, letter letter default $$a$$, primary key (code, letter), v text, number int generated always as identity)',
+  'create table audited (id int primary key, v text)',
+  'alter table audited replica identity full',
 ]
 
 const conninfo = (more = ''): string =>
@@ -114,6 +119,9 @@ test(
       `update loose set b = 2 where ctid = (select min(ctid) from loose)`,
       `delete from loose where a = 'b'`,
       `insert into numbered (v) values ('x'), ('y')`,
+      `update numbered set id = default where v = 'x'`,
+      `insert into ticket values ('a'), ('b'); update ticket set v = 'changed'; update ticket set number = default where code = 'a'; update ticket set v = 'again'`,
+      `insert into audited values (1, 'a'), (2, 'b'); update audited set id = 3 where id = 1; delete from audited where id = 2`,
       `begin; insert into doc values (2, 'x', 1); savepoint s; insert into doc values (3, 'x', 1); rollback to s; truncate loose; insert into loose values ('c', 3); commit`,
     ])
       await there.query(statement)
@@ -121,7 +129,7 @@ test(
     const sub = await state('sub')
     assert.deepEqual(
       [sub['enabled'], sub['last_error'], sub['tables_ready'], sub['tables_to_copy']],
-      [true, null, '4', '0'],
+      [true, null, '6', '0'],
     )
     assert.equal(
       await bench.everywhere('select count(*) from pg_subscription where subenabled and subname <> $$allwrite$$'),
@@ -130,6 +138,20 @@ test(
     assert.equal(await value(there, 'select string_agg(slot_name::text, $$ $$) from pg_replication_slots'), 'sub')
   },
 )
+
+test('a change whose row is missing is skipped, and the changes around it are applied once', { skip }, async () => {
+  await (await here()).query('delete from item where id = 1')
+  await there.query(
+    `insert into loose values ('before', 1); update item set v = 'gone' where id = 1; insert into loose values ('after', 1); delete from item where id = 1`,
+  )
+  await arrived()
+})
+
+test('a whole old row is looked up by the local primary key', { skip }, async () => {
+  await (await here()).query(`update audited set v = 'mine'`)
+  await there.query(`update audited set v = 'theirs'`)
+  await arrived()
+})
 
 test(
   'after kill -9 of the node that runs a subscription under load, no row is missing or duplicated',

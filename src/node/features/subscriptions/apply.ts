@@ -19,16 +19,12 @@ import {
   parseRowChange,
   parseTruncate,
   type Relation,
+  type RowChange,
 } from '../../../wire/pgoutput/messages.ts'
-import {
-  postgresError,
-  rowChangeSql,
-  tableOf,
-  type InternalTransactions,
-  type InTransaction,
-} from '../../feature-api.ts'
+import { postgresError, tableOf, type InternalTransactions, type InTransaction } from '../../feature-api.ts'
 import type { SubscriptionFacts } from './contract.ts'
 import type { ChangeStream, StreamItem } from './publisher.ts'
+import { createRowWriter, type RowWriter } from './row-writer.ts'
 import { findTarget, type TablePrivilege, type Target } from './target.ts'
 
 /**
@@ -37,7 +33,7 @@ import { findTarget, type TablePrivilege, type Target } from './target.ts'
  */
 const keptBytesMax = 4 * 1024 * 1024
 /** Limits for combining transactions that have already arrived into one local transaction. */
-const togetherMax = 100
+const togetherMax = 500
 const togetherBytesMax = 1024 * 1024
 /** How many conflicts a transaction may lose before the error is reported. */
 const losesMax = 100
@@ -243,23 +239,16 @@ export const createApplier = (
 
   const rights: Readonly<Record<string, TablePrivilege>> = { insert: 'INSERT', update: 'UPDATE', delete: 'DELETE' }
 
-  const changeRow = async (inOpen: InTransaction, message: Buffer): Promise<void> => {
+  const changeRow = async (rows: RowWriter, message: Buffer): Promise<void> => {
     const change = parseRowChange(message)
-    const { relation, scope } = await targetOf(message.readUInt32BE(1), rights[change.kind] ?? 'INSERT')
-    const sql = rowChangeSql(relation, change, { scope })
-    if (sql === undefined) return
-    const run = async (): Promise<number | null> =>
-      (await inOpen((open) => open.query(sql.text, [...sql.values]))).rowCount
-    if ((await run()) !== 0) return
-    // Another node may have inserted the row, and this node may not have applied it yet. If catching up needs a row
-    // that this transaction has locked, this transaction is aborted.
-    await context.catchUp()
-    if ((await run()) !== 0) return
+    await rows.write(await targetOf(message.readUInt32BE(1), rights[change.kind] ?? 'INSERT'), change, message.length)
+  }
+
+  const onMissingRow = ({ relation }: Target, { kind }: RowChange): void =>
     context.log.info(
-      { subscription: facts.name, table: `${relation.schema}.${relation.name}`, change: change.kind },
+      { subscription: facts.name, table: `${relation.schema}.${relation.name}`, change: kind },
       'subscription skipped a change because the target row does not exist',
     )
-  }
 
   const isChange = (type: number | undefined): boolean =>
     type === MessageType.insert ||
@@ -287,13 +276,15 @@ export const createApplier = (
   }
 
   /** Applies changes up to the end of the transaction, and returns its end LSN. */
-  const changes = async (inOpen: InTransaction, commit: bigint): Promise<bigint> => {
+  const changes = async (inOpen: InTransaction, rows: RowWriter, commit: bigint): Promise<bigint> => {
     for (;;) {
       const message = await nextMessage()
       if (message[0] === MessageType.commit) return endLsnOfCommit(message)
       if (!isOurs(message, commit)) continue
-      if (message[0] === MessageType.truncate) await truncate(inOpen, message, commit)
-      else await changeRow(inOpen, message)
+      if (message[0] === MessageType.truncate) {
+        await rows.flush()
+        await truncate(inOpen, message, commit)
+      } else await changeRow(rows, message)
     }
   }
 
@@ -327,13 +318,15 @@ export const createApplier = (
     let count = 0
     const attempt = transactions.attempt(async (inOpen) => {
       await inOpen((open) => open.query(asReplica))
+      const rows = createRowWriter({ inOpen, catchUp: context.catchUp, onMissingRow })
       let commit: bigint | undefined = first
       let end = progress
       while (commit !== undefined) {
         count += 1
-        end = await changes(inOpen, commit)
+        end = await changes(inOpen, rows, commit)
         commit = count < most ? await nextBegin() : undefined
       }
+      await rows.flush()
       await moveOn(inOpen, end)
       await inOpen((open) => open.query(asOrigin))
       return end

@@ -9,6 +9,8 @@ import { quoteIdentifier, quoteLiteral } from '../../../core/quote.ts'
 import type { Publisher } from './publisher.ts'
 
 const versionMin = 150_000
+/** Earlier versions never send generated columns, although `pg_publication_tables` of version 15 lists them. */
+const generatedSince = 180_000
 
 /** Schema and name. */
 export type TableName = readonly [schema: string, name: string]
@@ -88,16 +90,20 @@ export const copySource = async (
       'unsupported',
       `cannot use different column lists for table "${schema}.${name}" in different publications`,
     )
-  const columns = JSON.parse(list) as readonly string[]
   // A row is published if it passes the filter of any publication.
   const filters = rows.map((row) => row['rowfilter'])
   const where = filters.every((filter) => filter != null)
     ? ` WHERE ${filters.map((filter) => `(${filter})`).join(' OR ')}`
     : ''
   const [kind] = await publisher.query(
-    `SELECT c.relkind FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+    `SELECT c.relkind, pg_catalog.array_to_json(ARRAY(
+              SELECT a.attname FROM pg_catalog.pg_attribute a WHERE a.attrelid = c.oid AND a.attgenerated <> ''))::text AS generated
+       FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
       WHERE n.nspname = ${quoteLiteral(schema)} AND c.relname = ${quoteLiteral(name)}`,
   )
+  const unsent =
+    (await versionOf(publisher)) < generatedSince ? (JSON.parse(kind?.['generated'] ?? '[]') as string[]) : []
+  const columns = (JSON.parse(list) as readonly string[]).filter((column) => !unsent.includes(column))
   const only = kind?.['relkind'] === 'p' ? '' : 'ONLY '
   const table = `${quoteIdentifier(schema)}.${quoteIdentifier(name)}`
   return {

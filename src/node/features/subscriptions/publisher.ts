@@ -7,11 +7,10 @@
  *
  * @module
  */
-import { existsSync, readFileSync } from 'node:fs'
-import pg from 'pg'
+import type pg from 'pg'
 import { AllwriteError } from '../../../core/errors.ts'
+import { connect, settingsSql, type Login } from '../../../wire/libpq/connect.ts'
 import { standbyStatusUpdate } from '../../../wire/pgoutput/copy-stream.ts'
-import type { Conninfo } from './conninfo.ts'
 
 /** The timeout for catalog queries, in ms. */
 const answerMsMax = 90_000
@@ -23,18 +22,6 @@ const silentMsMax = 60_000
 export const statusEveryMs = 10_000
 /** The number of buffered bytes at which the socket is paused. A single message may be larger. */
 const unreadBytesMax = 1024 * 1024
-
-/** Settings that make value formats and name resolution the same on both ends. */
-const settings = [
-  ['datestyle', 'ISO, MDY'],
-  ['intervalstyle', 'postgres'],
-  ['extra_float_digits', '3'],
-  ['timezone', 'UTC'],
-  ['bytea_output', 'hex'],
-  ['search_path', ''],
-] as const
-
-export const settingsSql = settings.map(([name, value]) => `SET ${name} = '${value}'`).join('; ')
 
 /** The low-level connection of a node-postgres client, which exposes the COPY messages. */
 interface Wire {
@@ -104,73 +91,26 @@ const fromPublisher = (thrown: unknown): AllwriteError => {
 
 const lost = (why: string): AllwriteError => new AllwriteError('unavailable', why, { sqlState: '08006' })
 
-type Tls = Exclude<pg.ClientConfig['ssl'], undefined>
-
-/**
- * Returns the path of the system's CA bundle. Node's built-in list does not include authorities that the user has
- * added.
- */
-const systemRoots = (): string => {
-  const places = [
-    process.env['SSL_CERT_FILE'],
-    '/etc/ssl/certs/ca-certificates.crt',
-    '/etc/pki/tls/certs/ca-bundle.crt',
-    '/etc/ssl/ca-bundle.pem',
-    '/etc/ssl/cert.pem',
-  ]
-  const found = places.find((path) => path !== undefined && existsSync(path))
-  if (found !== undefined) return found
-  throw new AllwriteError('configuration', 'could not find a system CA certificate bundle on this machine', {
-    hint: 'Install the ca-certificates package, or specify a file with sslrootcert.',
-  })
-}
-
-const tlsOf = ({ sslMode, sslRootCert }: Conninfo): Tls => {
-  if (sslMode === 'disable' || sslMode === 'allow') return false
-  // As in libpq, "require" also verifies the server if a root certificate is given.
-  const verifies = sslMode.startsWith('verify-') || (sslMode === 'require' && sslRootCert !== undefined)
-  if (!verifies) return { rejectUnauthorized: false }
-  const roots = sslRootCert === undefined || sslRootCert === 'system' ? systemRoots() : sslRootCert
-  const ofServer = { ca: readFileSync(roots, 'utf8'), rejectUnauthorized: true }
-  return sslMode === 'verify-full' ? ofServer : { ...ofServer, checkServerIdentity: () => undefined }
-}
-
-interface Login {
-  readonly conninfo: Conninfo
+interface PublisherLogin extends Login {
   /** Whether the server must request a password. */
   readonly needsPassword: boolean
-  /** The application name in the publisher's pg_stat_activity, unless the connection string sets one. */
-  readonly name: string
 }
 
-const connectOnce = async (login: Login, server: Conninfo['servers'][number], ssl: Tls): Promise<pg.Client> => {
-  const { conninfo } = login
-  let askedForPassword = false
-  const config: pg.ClientConfig & { readonly replication: string } = {
-    host: server.host,
-    port: server.port,
-    user: conninfo.user,
-    database: conninfo.database,
-    replication: 'database',
-    application_name: conninfo.applicationName ?? login.name,
-    // A callback, which runs only if the server requests a password. It also keeps pg from using PGPASSWORD or a
-    // password file.
-    password() {
-      askedForPassword = true
-      if (conninfo.password === undefined)
-        throw new AllwriteError('unavailable', 'fe_sendauth: no password supplied', { sqlState: '08001' })
-      return conninfo.password
-    },
-    options: conninfo.options === '' ? ' ' : conninfo.options,
-    ssl: typeof ssl === 'object' && server.name !== server.host ? { ...ssl, servername: server.name } : ssl,
-    connectionTimeoutMillis: conninfo.connectMsMax,
-    keepAlive: true,
+/**
+ * Connects to the first server that accepts the connection.
+ * @throws AllwriteError from the last server that was tried
+ */
+export const connectPublisher = async (login: PublisherLogin): Promise<Publisher> => {
+  if (login.needsPassword && login.conninfo.password === undefined) {
+    throw new AllwriteError('unsupported', 'password is required', {
+      sqlState: '2F003',
+      detail: 'Non-superusers must provide a password in the connection string.',
+    })
   }
-  const client = new pg.Client(config)
-  // Pending queries report a lost connection. Without a listener, the event would terminate the process.
-  client.on('error', () => undefined)
+  const { client, askedForPassword } = await connect({ ...login, replication: true }).catch((error: unknown) => {
+    throw fromPublisher(error)
+  })
   try {
-    await client.connect()
     if (login.needsPassword && !askedForPassword) {
       throw new AllwriteError('unsupported', 'password is required', {
         sqlState: '2F003',
@@ -179,46 +119,11 @@ const connectOnce = async (login: Login, server: Conninfo['servers'][number], ss
       })
     }
     await client.query(bounded(settingsSql))
-    return client
+    return publisherOf(client)
   } catch (error) {
     wireOf(client).stream.destroy()
-    throw error
+    throw fromPublisher(error)
   }
-}
-
-const connectTo = async (login: Login, server: Conninfo['servers'][number]): Promise<pg.Client> => {
-  const { sslMode } = login.conninfo
-  const ssl = tlsOf(login.conninfo)
-  try {
-    return await connectOnce(login, server, ssl)
-  } catch (error) {
-    // As in libpq, retry with the other TLS mode after any server or TLS error, but not if the server is unreachable.
-    const isOurs = error instanceof AllwriteError || /^E[A-Z]+$/.test((error as { code?: string }).code ?? '')
-    if (isOurs || (sslMode !== 'prefer' && sslMode !== 'allow')) throw error
-    return connectOnce(login, server, sslMode === 'prefer' ? false : { rejectUnauthorized: false })
-  }
-}
-
-/**
- * Connects to the first server that accepts the connection.
- * @throws AllwriteError from the last server that was tried
- */
-export const connectPublisher = async (login: Login): Promise<Publisher> => {
-  if (login.needsPassword && login.conninfo.password === undefined) {
-    throw new AllwriteError('unsupported', 'password is required', {
-      sqlState: '2F003',
-      detail: 'Non-superusers must provide a password in the connection string.',
-    })
-  }
-  let failed: unknown
-  for (const server of login.conninfo.servers) {
-    try {
-      return publisherOf(await connectTo(login, server))
-    } catch (error) {
-      failed = error
-    }
-  }
-  throw fromPublisher(failed)
 }
 
 interface Queue {

@@ -120,6 +120,18 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.set_subscription_tables(uuid, jsonb, boolean) FROM PUBLIC;
 
+-- Records that a client has copied a table itself, from the snapshot of a slot whose consistent point is copied_at. The
+-- subscription must be disabled, or else a runner could copy the table too.
+CREATE OR REPLACE FUNCTION allwrite.set_table_copied(subscription name, copied regclass, copied_at pg_lsn) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  UPDATE allwrite.subscription_table t SET lsn = copied_at
+    FROM allwrite.subscription s, pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+   WHERE s.name = subscription AND NOT s.enabled AND c.oid = copied
+     AND t.id = s.id AND t.schema_name = n.nspname::text COLLATE "default"
+     AND t.table_name = c.relname::text COLLATE "default"
+$$;
+REVOKE ALL ON FUNCTION allwrite.set_table_copied(name, regclass, pg_lsn) FROM PUBLIC;
+
 CREATE OR REPLACE FUNCTION allwrite.after_subscription(secret text, wanted jsonb, before jsonb) RETURNS jsonb
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

@@ -15,6 +15,19 @@ export interface Target {
   /** The relation as the publisher describes it. Its names are also those of the local table. */
   readonly relation: Relation
   readonly scope: Scope
+  /** The local primary key, if it finds the rows of a table whose replica identity on the publisher is FULL. */
+  readonly keyNames: ReadonlySet<string> | undefined
+  /** The key columns whose types are not built in, with their base types and the equality operators of their index. */
+  readonly customKeys: readonly {
+    readonly index: number
+    readonly name: string
+    readonly type: string
+    readonly equals: string
+  }[]
+  /** The published columns that are GENERATED ALWAYS AS IDENTITY here. */
+  readonly identities: ReadonlySet<string>
+  /** The local columns that are not generated. */
+  readonly stored: readonly string[]
 }
 
 export type TablePrivilege = 'INSERT' | 'UPDATE' | 'DELETE' | 'TRUNCATE' | 'SELECT'
@@ -58,7 +71,17 @@ code AS (
    WHERE NOT a.attisdropped AND (t.typtype IN ('c', 'r', 'm') AND t.oid >= 16384 OR e.typtype NOT IN ('b', 'e')
       OR t.typtype = 'd' AND (SELECT b.typtype NOT IN ('b', 'e') OR b.typelem <> 0 FROM pg_catalog.pg_type b WHERE b.oid = t.typbasetype))),
 described AS (
-  SELECT a.attname::text AS name, a.atttypid, a.atttypmod, a.attgenerated FROM pg_catalog.pg_attribute a JOIN target t ON t.oid = a.attrelid
+  SELECT a.attname::text AS name, a.atttypid, a.atttypmod, a.attgenerated, a.attidentity,
+         EXISTS (SELECT FROM pg_catalog.pg_constraint k
+                  WHERE k.conrelid = t.oid AND k.contype = 'p' AND NOT k.condeferrable AND NOT k.conperiod AND a.attnum = ANY (k.conkey)) AS is_key,
+         pg_catalog.format_type(pg_catalog.pg_basetype(a.atttypid), -1) AS type,
+         (SELECT pg_catalog.format('OPERATOR(%s.%s)', o.oprnamespace::pg_catalog.regnamespace, o.oprname)
+            FROM pg_catalog.pg_index i, ROWS FROM (pg_catalog.unnest(i.indkey), pg_catalog.unnest(i.indclass)) k (attnum, class)
+            JOIN pg_catalog.pg_opclass c ON c.oid = k.class JOIN pg_catalog.pg_am m ON m.oid = c.opcmethod AND m.amname = 'btree'
+            JOIN pg_catalog.pg_amop s ON s.amopfamily = c.opcfamily AND s.amoplefttype = c.opcintype AND s.amoprighttype = c.opcintype AND s.amopstrategy = 3
+            JOIN pg_catalog.pg_operator o ON o.oid = s.amopopr
+           WHERE i.indrelid = t.oid AND (i.indisprimary OR i.indisreplident) AND k.attnum = a.attnum LIMIT 1) AS equals
+    FROM pg_catalog.pg_attribute a JOIN target t ON t.oid = a.attrelid
    WHERE a.attnum > 0 AND NOT a.attisdropped)
 SELECT t.relkind, t.rolname AS owner, t.rolsuper AS trusted, t.relrowsecurity AS policies, t.relforcerowsecurity AS forced, t.rolbypassrls AS bypasses,
        pg_catalog.pg_has_role($3::name, t.rolname, 'SET') AS may_set,
@@ -88,6 +111,10 @@ interface Row {
         readonly atttypid: number | string
         readonly atttypmod: number
         readonly attgenerated: string
+        readonly attidentity: string
+        readonly is_key: boolean
+        readonly type: string
+        readonly equals: string | null
       }[]
     | null
 }
@@ -123,6 +150,13 @@ const checkRights = (row: Row, name: string, facts: SubscriptionFacts, rights: r
 /** Types with a lower OID are built in, and have the same OID on every server. */
 const builtinOids = 16_384
 
+/** Like PostgreSQL's apply worker, looks a whole old row up by the local primary key if that is published. */
+const localKeyOf = (relation: Relation, row: Row): ReadonlySet<string> | undefined => {
+  const key = (row.columns ?? []).filter((column) => column.is_key).map((column) => column.name)
+  const isPublished = key.every((name) => relation.columns.some((column) => column.name === name))
+  return relation.identity === 'f' && key.length > 0 && isPublished ? new Set(key) : undefined
+}
+
 const checkColumns = (relation: Relation, row: Row, name: string): void => {
   const here = new Map((row.columns ?? []).map((column) => [column.name, column]))
   const missing = relation.columns.filter((column) => !here.has(column.name)).map((column) => `"${column.name}"`)
@@ -139,7 +173,7 @@ const checkColumns = (relation: Relation, row: Row, name: string): void => {
       `logical replication target relation "${name}" has incompatible generated column${generated.length > 1 ? 's' : ''}: ${generated.join(', ')}`,
       '55000',
     )
-  if (keyColumns(relation, undefined).length > 0) return
+  if (keyColumns(relation, localKeyOf(relation, row)).length > 0) return
   // Without a key, rows are matched by the text form of all their columns, which must be the same on both sides.
   for (const column of relation.columns) {
     const local = here.get(column.name)
@@ -177,5 +211,19 @@ export const findTarget = async (
     throw refused(`cannot use relation "${name}" as logical replication target`, '42809')
   checkRights(row, name, facts, rights)
   checkColumns(relation, row, name)
-  return { relation, scope: row.relkind === 'p' ? '' : 'ONLY ' }
+  const columns = row.columns ?? []
+  const keyNames = localKeyOf(relation, row)
+  const published = columns.filter((local) => relation.columns.some((column) => column.name === local.name))
+  return {
+    relation,
+    scope: row.relkind === 'p' ? '' : 'ONLY ',
+    keyNames,
+    customKeys: keyColumns(relation, keyNames).flatMap(({ column, index }) => {
+      const local = columns.find((one) => one.name === column.name)
+      if (column.typeOid < builtinOids || local?.equals == null) return []
+      return { index, name: local.name, type: local.type, equals: local.equals }
+    }),
+    identities: new Set(published.filter(({ attidentity }) => attidentity === 'a').map((column) => column.name)),
+    stored: columns.filter(({ attgenerated }) => attgenerated === '').map((column) => column.name),
+  }
 }

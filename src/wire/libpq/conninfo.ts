@@ -5,7 +5,7 @@
  *
  * @module
  */
-import { AllwriteError } from '../../../core/errors.ts'
+import { AllwriteError } from '../../core/errors.ts'
 
 export type SslMode = 'disable' | 'allow' | 'prefer' | 'require' | 'verify-ca' | 'verify-full'
 
