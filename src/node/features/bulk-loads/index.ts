@@ -95,6 +95,7 @@ const monitor = ({ query, inspector, log, closing }: NodeServices): NodeMonitor 
 
 export const bulkLoads: Feature = {
   sql: sqlFile('features/bulk-loads/schema.sql', { loadBytesMin }),
+  settings: { 'allwrite.large_loads': 'off' },
   monitor,
   inThread: () => ({ session: sessionHooks }),
 }

@@ -108,6 +108,8 @@ DECLARE
   scan_ratio CONSTANT integer := 256;
 BEGIN
   IF NOT allwrite.is_loadable(target) THEN RETURN NULL; END IF;
+  -- The client has announced that its loads are worth the scan.
+  IF current_setting('allwrite.large_loads', true) = 'on' THEN RETURN @loadBytesMin@; END IF;
   RETURN (SELECT greatest(@loadBytesMin@, div(sum(pg_relation_size(t)), scan_ratio)) FROM unnest(allwrite.load_targets(target)) t);
 END $$;
 

@@ -17,6 +17,8 @@ const values: ReadonlyMap<string, readonly string[]> = new Map<string, readonly 
   ['allwrite.advisory_locks', ['cluster', 'node']],
   // features/aws/request.sql
   ['allwrite.repeat_calls', ['on', 'off', 'true', 'false']],
+  // features/bulk-loads/schema.sql
+  ['allwrite.large_loads', ['on', 'off']],
   // features/ctid-marks/schema.sql
   ['allwrite.ctid_marks', ['on', 'off']],
   // features/pid-registry/schema.sql
