@@ -59,6 +59,7 @@ const needs = {
     ...libraries('python3', 'django psycopg2'),
     ...libraries('ruby', 'activerecord pg railties'),
   },
+  'test/full/import.': { '/usr/lib/postgresql/15/bin/initdb': 'postgresql-15' },
   'test/full/install.': { sudo: 'sudo', 'systemd-analyze': 'systemd' },
   'test/full/manual.': { sudo: 'sudo' },
   'test/full/monitoring.': { prometheus: 'prometheus' },

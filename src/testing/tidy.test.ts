@@ -45,6 +45,7 @@ const tiers: Readonly<Record<string, readonly string[]>> = {
   login: ['core', 'liveness', 'threads', 'wire', 'aws'],
   node: ['core', 'liveness', 'installation', 'threads', 'wire', 'aws', 'journal', 'postgres', 'login'],
   backup: ['core', 'installation', 'wire', 'journal', 'postgres', 'node'],
+  import: ['core', 'wire'],
   proxy: ['core', 'liveness', 'installation', 'threads', 'wire', 'aws', 'login'],
   console: ['core', 'installation', 'wire', 'login'],
   control: [
@@ -60,6 +61,7 @@ const tiers: Readonly<Record<string, readonly string[]>> = {
     'etcd',
     'login',
     'backup',
+    'import',
     'proxy',
     'console',
   ],

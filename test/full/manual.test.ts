@@ -160,14 +160,14 @@ test('migrate: a database is imported, its changes are streamed, and it is dumpe
   await using old = await startPlainServer()
   const { port } = new URL(old.url)
   const there = { PGHOST: 'OLD', PGPORT: port, PGUSER: 'postgres' }
-  await type('createdb shop', there)
+  await type('createdb shop --template template0 --locale-provider icu --icu-locale en-US', there)
   await type('psql shop -c "create table goods as select id from generate_series(1, 1000) id"', there)
   await type('pg_dump -h OLD -U postgres -Fd -j 4 -f dump shop', there)
-  await type("allwrite psql -c 'CREATE DATABASE shop'")
   const known = await login()
-  await type('pg_restore -h 127.0.0.1 -p 15432 -U postgres -d shop -j 4 dump', known)
+  await type('pg_restore -h 127.0.0.1 -p 15432 -U postgres -d postgres --create -j 4 dump', known)
   const here = { ...known, PGHOST: '127.0.0.1', PGPORT: '15432', PGUSER: 'postgres' }
   assert.match(await type("psql shop -c 'select count(*) from goods'", here), /1000/)
+  assert.match(await type(`psql shop -Atc "select 'adams' < 'Baker'"`, here), /^t$/m)
 
   await type(`allwrite psql <<'END'\n${sqlWith('migrate.md', 'CREATE ROLE cdc')}\nEND`)
   const cdc = { PGPASSWORD: '…' }

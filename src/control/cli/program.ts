@@ -17,6 +17,7 @@ import { addConsole } from './commands/console.ts'
 import { addDemo } from './commands/demo.ts'
 import { addDrain } from './commands/drain.ts'
 import { addWriteNode } from './commands/write-node.ts'
+import { addImport } from './commands/import/command.ts'
 import { addJoin } from './commands/join.ts'
 import { addKey } from './commands/aws/key.ts'
 import { addKill } from './commands/kill.ts'
@@ -118,6 +119,7 @@ function addCommands(program: Command, programs: Programs, done: (exitCode: numb
   addBackup(program)
   addRestore(program)
   addClone(program)
+  addImport(program, done)
   addKey(program)
   program
     .command('version')
