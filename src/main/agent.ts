@@ -155,7 +155,7 @@ const run = async (): Promise<void> => {
   process.on('SIGHUP', () => {
     for (const [file, reload] of [
       ['pg_hba.conf', () => sessions?.reload()],
-      ['postgresql.conf', () => running?.server.reload()],
+      ['postgresql.conf', () => running?.server.reload().then(() => running?.databases.defaults.reload())],
       ['aws.json', () => awsConfig.reload()],
     ] as const)
       Promise.resolve()

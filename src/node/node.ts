@@ -330,8 +330,8 @@ async function startLocalServer({ options, name, fatal }: Core, begun: { server?
     ...serverOptions,
     owner: node,
     onSettingsVersion: (version) => numbers.set('settingsVersion', version),
+    defaults: Object.fromEntries(features.flatMap(({ settings = {} }) => Object.entries(settings))),
     settings: {
-      ...Object.fromEntries(features.flatMap(({ settings = {} }) => Object.entries(settings))),
       ...options.server.settings,
       'allwrite.pid_offset': String(pidOffset),
       extension_control_path: writeExtensionFiles(features, nodeDir, runtimeDir),

@@ -60,7 +60,7 @@ export { probe, type ProbeResult } from './probe.ts'
 export { describeOutdated } from './releases.ts'
 export { existingRuntimeDir, runtimeDir, serverSocketIn, serverSocketPort, socketPathBytesMax } from './runtime-dir.ts'
 export { startPostgres, type PostgresExit, type PostgresOptions, type PostgresServer, type StopMode } from './server.ts'
-export { allowedSettings, isAllowed, requiresRestart } from './settings/allowed.ts'
+export { rejectedSettings, rejectionReasonOf, requiresRestart } from './settings/allowed.ts'
 export {
   configure,
   formatSettings,
@@ -69,7 +69,7 @@ export {
   readSettings,
   saveLastGoodSettings,
 } from './settings/configure.ts'
-export { maxConnectionsOf, parseSettings, type Setting } from './settings/file.ts'
+export { limitOf, parseSettings, type Setting } from './settings/file.ts'
 export { isTunable } from './settings/tunable.ts'
 export { validateSettings } from './settings/validate.ts'
 export { skipXids } from './skip-xids.ts'

@@ -43,7 +43,7 @@ test('reload and restart reject a value that PostgreSQL rejects', { skip }, asyn
   for (const command of [['reload'], ['restart', '--all']])
     await assert.rejects(cluster.command(command), /line 2: invalid value for parameter "shared_buffers"/)
   assert.notEqual(await show(1, 'work_mem'), '6MB')
-  assert.match(await cluster.command('allwrite reload --list'.split(' ').slice(1)), /^ {2}statement_timeout$/m)
+  assert.match(await cluster.command('allwrite reload --list'.split(' ').slice(1)), /^ {2}wal_level$/m)
 })
 
 test('a node that starts while the file is invalid uses its last good settings', { skip }, async () => {

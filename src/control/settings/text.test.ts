@@ -21,7 +21,7 @@ test('a value with quotes or line breaks cannot become another setting', () => {
   const settings = parseSettings(withSetting('', 'log_line_prefix', String.raw`it's $& # \ `), 'test')
   deepEqual(settings, [{ name: 'log_line_prefix', value: String.raw`'it''s $& # \\ '`, line: 1 }])
   throws(() => withSetting('', 'jit', 'off\nwork_mem = 1MB'), /control character/)
-  for (const name of ['wal_level', 'wrok_mem', 'auto_explain.x = 1\njit', ''])
+  for (const name of ['wal_level', 'auto_explain.x = 1\njit', ''])
     throws(() => withSetting('', name, null), /cannot be set/, name)
 })
 

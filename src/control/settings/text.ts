@@ -5,7 +5,7 @@
  */
 import { createHash } from 'node:crypto'
 import { AllwriteError } from '../../core/errors.ts'
-import { isAllowed, parseSettings, requiresRestart, type Setting } from '../../postgres/index.ts'
+import { parseSettings, rejectionReasonOf, requiresRestart, type Setting } from '../../postgres/index.ts'
 import { defaultHbaText } from '../../wire/hba/rules.ts'
 import { hbaLines } from '../../wire/hba/tokens.ts'
 import type { FileName } from './messages.ts'
@@ -55,11 +55,9 @@ export function describeChanges(before: string, after: string): readonly string[
  */
 export function withSetting(text: string, setting: string, value: string | null): string {
   const name = setting.toLowerCase()
-  if (!/^[\w.]+$/.test(name) || !isAllowed(name)) {
-    throw new AllwriteError('configuration', `${JSON.stringify(setting)} cannot be set for a cluster's servers`, {
-      hint: '"allwrite reload --list" shows the allowed settings.',
-    })
-  }
+  const reason = /^[\w.]+$/.test(name) ? rejectionReasonOf(name) : 'it is not a valid name'
+  if (reason !== undefined)
+    throw new AllwriteError('configuration', `${JSON.stringify(setting)} cannot be set: ${reason}`)
   if (value !== null && /\p{Cc}/u.test(value))
     throw new AllwriteError('configuration', `the value of "${name}" contains a control character`)
   const found = parseSettings(text, 'postgresql.conf').filter((one) => one.name === name)

@@ -15,7 +15,7 @@ export interface SessionDefaults {
   isReadOnly(user: string, database: string): boolean
   /** Registers the function to call when a default has changed, or when the set of available databases has. */
   onChange(listener: () => void): void
-  /** Reads the catalogs again. Call it after each schema change that may concern roles or databases. */
+  /** Reads the catalogs again. Call it after a reload, and after each schema change that may concern roles or databases. */
   reload(): Promise<void>
 }
 
@@ -25,6 +25,7 @@ type ReadOnlyDefault = readonly [user: string, database: string, value: string]
 /** `read_only` is in PostgreSQL's order of precedence. */
 const defaultsSql = `SELECT
   md5(concat((SELECT array_agg(s::text ORDER BY s.setdatabase, s.setrole) FROM pg_db_role_setting s),
+             (SELECT array_agg(f.name || f.setting) FROM pg_show_all_file_settings() f WHERE f.name ^@ 'tcp_keepalives_'),
              (SELECT array_agg(r.oid ORDER BY r.oid) FROM pg_authid r WHERE r.rolconnlimit >= 0),
              (SELECT array_agg(concat(d.oid, d.datname, d.datconnlimit >= 0) ORDER BY d.oid) FROM pg_database d WHERE d.datallowconn))) AS digest,
   (SELECT coalesce(json_agg(ARRAY[concat(r.rolname), concat(d.datname), split_part(c, '=', 2)] ORDER BY s.setrole = 0, s.setdatabase = 0), '[]')

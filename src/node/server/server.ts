@@ -16,8 +16,8 @@ import {
   copyDataDir,
   stopLeftoverServer,
   formatSettings,
+  limitOf,
   locateBinaries,
-  maxConnectionsOf,
   machineMemoryBytes,
   probe,
   readLastGoodSettings,
@@ -88,6 +88,8 @@ export interface ServerOptions {
   readonly owner?: NodeId
   /** Settings in addition to those of every node's server. */
   readonly settings?: Readonly<Record<string, string>>
+  /** Values that the user's settings may override. */
+  readonly defaults?: Readonly<Record<string, string>>
   readonly onExit: () => void
   /** Reports that the server could not start with the user's settings, and runs with the previous ones. */
   readonly onSettingsRejected?: (error: AllwriteError) => void
@@ -121,7 +123,10 @@ export interface LocalServer {
   reload(): Promise<void>
 }
 
-const settingsOf = (options: ServerOptions): Record<string, string> => ({
+/** PostgreSQL's default for max_worker_processes. */
+const workersDefault = 8
+
+const settingsOf = (options: ServerOptions, workers: number): Record<string, string> => ({
   listen_addresses: '',
   wal_level: 'logical',
   fsync: options.fsync ? 'on' : 'off',
@@ -143,7 +148,7 @@ const settingsOf = (options: ServerOptions): Record<string, string> => ({
   // Two per database, for the subscription and the SQL applier, one per helper connection, and those for excluded commands.
   max_active_replication_origins: String(2 * databasesMax + helperConnectionsMax + excludedOrigins + 7),
   max_logical_replication_workers: String(databasesMax + 4),
-  max_worker_processes: String(databasesMax + 16),
+  max_worker_processes: String(databasesMax + 8 + workers),
   // One SERIALIZABLE transaction per database (ADR 95). Clients cannot use two-phase commit, which would bypass the agent.
   max_prepared_transactions: String(databasesMax + 8),
   wal_retrieve_retry_interval: '100ms',
@@ -230,6 +235,19 @@ const agentConnections = (options: ServerOptions): Pick<LocalServer, 'connect' |
   }
 }
 
+/**
+ * Returns the function that writes the server's configuration file. A custom setting stays defined after it has left the file, so
+ * the file lists all that it has had (catalog/sql/session/unnamed-settings.sql).
+ */
+function createSettingsWriter({ dataDir, nodesHere, defaults }: ServerOptions) {
+  const customNames = new Set<string>()
+  return (settings: readonly Setting[]): string => {
+    for (const { name } of settings) if (name.includes('.')) customNames.add(name)
+    const machine = { memory: machineMemoryBytes(), nodes: nodesHere }
+    return configure(dataDir, settings, machine, { ...defaults, 'allwrite.file_settings': [...customNames].join() })
+  }
+}
+
 export const startServer = async (options: ServerOptions): Promise<LocalServer> => {
   const binaries = await locateBinaries(options.pgBin)
   // Backends of the previous agent may still have an appended transaction open. They must exit before any status is
@@ -240,17 +258,16 @@ export const startServer = async (options: ServerOptions): Promise<LocalServer> 
     await copyDataDir(options.templateDir, options.dataDir, { fsync: options.fsync })
   }
   if (options.owner !== undefined) await separateRowIdentifiers(binaries, options.dataDir, options.owner)
-  const writeSettings = (settings: readonly Setting[]): string =>
-    configure(options.dataDir, settings, { memory: machineMemoryBytes(), nodes: options.nodesHere })
+  const writeSettings = createSettingsWriter(options)
   const started = await startWithFallback(options, async (settings) => {
-    const sessionsMax = maxConnectionsOf(settings) ?? options.sessionsMax
+    const sessionsMax = limitOf(settings, 'max_connections') ?? options.sessionsMax
     const postgres = await startPostgres({
       binaries,
       dataDir: options.dataDir,
       socketDir: options.socketDir,
       port: serverSocketPort,
       settings: {
-        ...settingsOf({ ...options, sessionsMax }),
+        ...settingsOf({ ...options, sessionsMax }, limitOf(settings, 'max_worker_processes') ?? workersDefault),
         ...options.settings,
         config_file: writeSettings(settings),
       },

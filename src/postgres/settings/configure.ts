@@ -1,5 +1,5 @@
 /**
- * Builds a server's configuration from three layers: defaults based on the machine's size, then the user's file, then
+ * Builds a server's configuration from three layers: Allwrite's defaults, then the user's file, then
  * the values from ALTER SYSTEM. They are all file-based settings, so PostgreSQL shows the source of each value
  * (`pg_file_settings`) and rereads them on a reload.
  *
@@ -11,7 +11,7 @@ import { join } from 'node:path'
 import { readTextFile } from '../../wire/text-file.ts'
 import { replaceFileSync } from '../../wire/durable-file.ts'
 import { ensureOwned, serverIdentity } from '../identity.ts'
-import { parseSettings, type Setting } from './file.ts'
+import { limitsMin, parseSettings, type Setting } from './file.ts'
 
 export interface Machine {
   /** The memory available to the machine's processes, in bytes. */
@@ -59,16 +59,27 @@ export const readSettings = async (path: string): Promise<readonly Setting[]> =>
 
 /**
  * Writes the server's configuration file into its data directory.
+ * @param defaults values that the user's settings override
  * @returns the file's path
  */
-export function configure(dataDir: string, settings: readonly Setting[], machine: Machine): string {
-  // The agent passes max_connections on the command line, with its own connections added.
-  const own = settings.filter(({ name }) => name !== 'max_connections')
+export function configure(
+  dataDir: string,
+  settings: readonly Setting[],
+  machine: Machine,
+  defaults: Readonly<Record<string, string>> = {},
+): string {
+  // The agent passes the limits on the command line, with its own needs added.
+  const own = settings.filter(({ name }) => !Object.hasOwn(limitsMin, name))
   const header = [
     '# Written by allwrite at every start and reload. Edit postgresql.conf in the cluster’s data directory instead.',
     "include 'postgresql.conf'",
   ]
-  return writeConfig(join(dataDir, 'allwrite.conf'), header, [...settingsFor(machine), consistencyDefault, ...own])
+  return writeConfig(join(dataDir, 'allwrite.conf'), header, [
+    ...settingsFor(machine),
+    consistencyDefault,
+    ...Object.entries(defaults).map(([name, value]) => ({ name, value: `'${value}'` })),
+    ...own,
+  ])
 }
 
 const lastGoodPath = (dataDir: string): string => join(dataDir, 'allwrite.last-good.conf')

@@ -5,7 +5,7 @@
  * @module
  */
 import { AllwriteError } from '../../core/errors.ts'
-import { allowedLibraries, isAllowed } from './allowed.ts'
+import { allowedLibraries, rejectionReasonOf, restrictedValues } from './allowed.ts'
 
 export interface Setting {
   readonly name: string
@@ -15,8 +15,12 @@ export interface Setting {
   readonly line: number
 }
 
-/** Fewer client sessions would not leave room for the connections that proxies and other nodes open. */
-const connectionsMin = 20
+/** The limits to which the agent adds its own needs, with their lowest values. */
+export const limitsMin = {
+  // Fewer client sessions would not leave room for the connections that proxies and other nodes open.
+  max_connections: 20,
+  max_worker_processes: 0,
+} as const
 
 /** A value as in PostgreSQL's guc-file.l: a quoted string, a word, or a number with a unit. */
 const value = String.raw`'(?:[^'\\]|''|\\.)*'|[\p{L}_][\p{L}\w$.:/-]*|[+-]?(?:0x[\da-f]+|\d*\.?\d+(?:e[+-]?\d+)?)[a-z]*`
@@ -43,22 +47,25 @@ export function parseSettings(text: string, path: string): readonly Setting[] {
   if (wrong.length === 0) return settings
   throw new AllwriteError('configuration', `configuration file "${path}" contains errors`, {
     detail: wrong.join('\n'),
-    hint: '"allwrite reload --list" shows the allowed settings. Set other session defaults with ALTER DATABASE or ALTER ROLE.',
+    hint: '"allwrite reload --list" shows the settings that cannot be set.',
   })
 }
 
-/** The limit on client sessions per node, if the file sets one. As in PostgreSQL, the last line wins. */
-export function maxConnectionsOf(settings: readonly Setting[]): number | undefined {
-  const setting = settings.findLast(({ name }) => name === 'max_connections')
+/** Returns the value of `max_connections` or `max_worker_processes`, if the file sets one. As in PostgreSQL, the last line wins. */
+export function limitOf(settings: readonly Setting[], limit: keyof typeof limitsMin): number | undefined {
+  const setting = settings.findLast(({ name }) => name === limit)
   return setting && integerOf(setting.value)
 }
 
-const integerOf = (text: string): number => Number(/^'?([1-9]\d*)'?$/.exec(text)?.[1])
+const integerOf = (text: string): number => Number(/^'?(0|[1-9]\d*)'?$/.exec(text)?.[1])
 
 function refusalOf({ name, value }: Setting): string | undefined {
-  if (!isAllowed(name)) return `"${name}" cannot be set for a cluster's servers`
-  if (name === 'max_connections' && !(integerOf(value) >= connectionsMin))
-    return `"max_connections" must be a decimal integer of at least ${connectionsMin}`
+  const reason = rejectionReasonOf(name)
+  if (reason !== undefined) return `"${name}" cannot be set: ${reason}`
+  const restricted = new Map(Object.entries(restrictedValues)).get(name)
+  if (restricted?.allowed.test(value.replace(/^'(.*)'$/, '$1')) === false) return `"${name}" ${restricted.rule}`
+  const min = new Map(Object.entries(limitsMin)).get(name)
+  if (min !== undefined && !(integerOf(value) >= min)) return `"${name}" must be a decimal integer of at least ${min}`
   if (name !== 'shared_preload_libraries') return undefined
   const libraries = value.replaceAll(/['"]/g, '').split(',')
   const unknown = libraries

@@ -1,7 +1,7 @@
 import { deepEqual, throws } from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { test } from 'node:test'
-import { allowedSettings } from './allowed.ts'
+import { rejectedSettings, restrictedValues } from './allowed.ts'
 import { settingsFor } from './configure.ts'
 import { parseSettings } from './file.ts'
 
@@ -53,8 +53,8 @@ random_page_cost =`
   throws(() => parseSettings(text, '/data/postgresql.conf'), {
     code: 'configuration',
     message: 'configuration file "/data/postgresql.conf" contains errors',
-    detail: `line 2: "wal_level" cannot be set for a cluster's servers
-line 3: "include" cannot be set for a cluster's servers
+    detail: `line 2: "wal_level" cannot be set: replication between the nodes depends on it
+line 3: "include" cannot be set: Allwrite manages the files and processes of its servers
 line 4: it is not "name = value"
 line 5: library "pg_cron" cannot be loaded (allowed libraries: pg_stat_statements, auto_explain, pg_prewarm)
 line 6: it is not "name = value"
@@ -63,9 +63,22 @@ line 8: it is not "name = value"`,
   })
 })
 
-test('the reference lists every allowed setting', () => {
+test('a value that would break replication is rejected with the reason', () => {
+  for (const [accepted, rejected] of [
+    ["output_plugin_libraries = 'wal2json, pgoutput'", "output_plugin_libraries = 'wal2json, my_pgoutput'"],
+    ["lc_messages = 'en_US.UTF-8'", "lc_messages = 'de_DE.UTF-8'"],
+    ['standard_conforming_strings = on', 'standard_conforming_strings = off'],
+    ["client_encoding = 'UTF8'", 'client_encoding = SJIS'],
+    ['max_worker_processes = 0', 'max_worker_processes = 0x10'],
+  ] as const) {
+    deepEqual(parseSettings(accepted, 'x').length, 1)
+    throws(() => parseSettings(rejected, 'x'), { detail: /^line 1: "\w+" must / }, rejected)
+  }
+})
+
+test('the reference lists every rejected setting', () => {
   const reference = readFileSync(new URL('../../../docs/reference.md', import.meta.url), 'utf8')
-  const names = Object.values(allowedSettings).flat()
+  const names = [...Object.values(rejectedSettings).flat(), ...Object.keys(restrictedValues)]
   deepEqual(
     names.filter((name) => !reference.includes(`\`${name}\``)),
     [],

@@ -16,7 +16,5 @@ const tunable: ReadonlySet<string> = new Set(
   max_wal_size min_wal_size track_io_timing track_functions`.split(/\s+/),
 )
 
-export const tunableNames: readonly string[] = [...tunable]
-
 /** Returns true if the setting affects only how a server plans queries, vacuums and writes back. */
 export const isTunable = (name: string): boolean => tunable.has(name) || /^enable_[a-z_]+$/.test(name)

@@ -1,7 +1,8 @@
-import { rejects } from 'node:assert/strict'
+import { deepEqual, rejects } from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
 import { test } from 'node:test'
 import { locateBinaries } from '../binaries.ts'
-import { allowedSettings } from './allowed.ts'
+import { rejectionReasonOf, requiresRestart } from './allowed.ts'
 import { parseSettings } from './file.ts'
 import { validateSettings } from './validate.ts'
 
@@ -14,6 +15,11 @@ test('ordinary settings are allowed', () =>
     log_connections = on
     max_connections = 300
     shared_buffers = 64MB
+    temp_file_limit = 1GB
+    max_worker_processes = 16
+    tcp_keepalives_idle = 30
+    search_path = 'app, public'
+    app.tenant = 'none'
     shared_preload_libraries = ''`))
 
 test('PostgreSQL rejects invalid values, and the error names the user’s line', async () => {
@@ -28,12 +34,13 @@ test('PostgreSQL rejects invalid values, and the error names the user’s line',
     await rejects(validate(`# comment\n\n${line}\n`), { code: 'configuration', detail }, line)
 })
 
-test('PostgreSQL knows every setting on the allowlist', async () => {
-  const names = Object.values(allowedSettings)
-    .flat()
-    .filter((name) => !name.endsWith('*') && name !== 'shared_preload_libraries')
-  // PostgreSQL reports unknown names before it checks any value.
-  await rejects(validate([...names, 'enable_magic'].map((name) => `${name} = 20`).join('\n')), {
-    detail: /^line \d+: unrecognized configuration parameter "enable_magic"$/,
-  })
+test('a change of an allowed setting restarts the nodes exactly if PostgreSQL reads it only at start-up', async () => {
+  const { postgres, env } = await locateBinaries()
+  const settings = execFileSync(postgres, ['--describe-config'], { encoding: 'utf8', env: { LC_ALL: 'C', ...env } })
+    .trimEnd()
+    .split('\n')
+    .map((line) => line.toLowerCase().split('\t'))
+    .filter(([name = '']) => rejectionReasonOf(name) === undefined)
+  const wrong = settings.filter(([name = '', context]) => requiresRestart(name) !== (context === 'postmaster'))
+  deepEqual([settings.length > 200, wrong], [true, []])
 })

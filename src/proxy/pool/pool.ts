@@ -38,6 +38,7 @@ import { newConnectionId } from '../../login/outcome.ts'
 import type { CommitProgress } from './connections/commit-progress.ts'
 import { loadParser } from './statements/parse-tree.ts'
 import { encodingName, isAscii } from './session/encoding.ts'
+import { applyKeepalives } from './session/keepalive.ts'
 import { isReliedOn } from './session/state.ts'
 import { recordInitialSettings } from './session/read-state.ts'
 import { ConnectionLost, ServerConnection } from './connections/server-connection.ts'
@@ -630,6 +631,7 @@ class ThreadPool implements Pool {
     const { socket } = channel
     const key = this.#cancels.open(minor, () => session.cancel())
     socket.write(greeting(parameters, key))
+    applyKeepalives(socket, assigned.poolKey.loginDefaults.resetValues)
     const session: PooledSession = new PooledSession({
       client: socket,
       leftover: channel.reader.release(),

@@ -6,7 +6,7 @@
 import type { Command } from 'commander'
 import { existsSync, realpathSync } from 'node:fs'
 import { resolve } from 'node:path'
-import { allowedSettings } from '../../../postgres/index.ts'
+import { rejectedSettings } from '../../../postgres/index.ts'
 import { fieldsOf } from '../../json.ts'
 import { reloadConfiguration } from '../../config/reload.ts'
 import { notRunningError } from '../errors.ts'
@@ -18,23 +18,23 @@ export function addReload(program: Command): void {
     .description(
       'validate pg_hba.conf, postgresql.conf and aws.json in the data directory, and reload them on this machine',
     )
-    .option('--list', 'print the settings that postgresql.conf may contain, and reload nothing')
+    .option('--list', 'print the settings that postgresql.conf must not contain, and reload nothing')
     .addOption(dataOption())
     .addHelpText('after', examples('allwrite reload', 'allwrite reload --list'))
     .action(async (options: unknown) => {
       const { data, list } = fieldsOf(options)
       const dir = resolve(String(data))
-      if (list === true) process.stdout.write(formatAllowedSettings())
+      if (list === true) process.stdout.write(formatRejectedSettings())
       else if (!existsSync(dir) || !(await reloadConfiguration(realpathSync(dir), printProgress)))
         throw notRunningError(dir)
     })
 }
 
-const formatAllowedSettings = (): string =>
-  Object.entries(allowedSettings)
+const formatRejectedSettings = (): string =>
+  Object.entries(rejectedSettings)
     .map(
-      ([title, names]) =>
-        `${title}:\n${names
+      ([reason, names]) =>
+        `Rejected because ${reason}:\n${names
           .toSorted()
           .map((name) => `  ${name}\n`)
           .join('')}`,

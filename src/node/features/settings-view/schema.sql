@@ -20,6 +20,11 @@ BEGIN
 END $$;
 
 SET LOCAL allow_system_table_mods = on;
+CREATE OR REPLACE VIEW pg_catalog.pg_settings AS
+SELECT name, CASE name WHEN 'max_prepared_transactions' THEN '0' ELSE setting END AS setting, unit, category,
+       short_desc, extra_desc, context, vartype, source, min_val, max_val, enumvals, boot_val, reset_val, sourcefile,
+       sourceline, pending_restart
+  FROM pg_show_all_settings();
 CREATE OR REPLACE RULE pg_settings_u AS ON UPDATE TO pg_catalog.pg_settings WHERE new.name = old.name
   DO SELECT set_config(old.name, allwrite.checked_setting(old.name, new.setting), false);
 SET LOCAL allow_system_table_mods = off;

@@ -1,6 +1,6 @@
 /**
  * ALTER SYSTEM changes the server of one node, and may set only planner, vacuum and checkpoint settings. The other
- * settings are managed by the agent, or could prevent the server from starting.
+ * settings must be equal on all nodes, or are managed by the agent.
  *
  * @module
  */
@@ -25,7 +25,7 @@ export function systemSettingRefusal(
   const name = (text(clause['name']) ?? '').toLowerCase()
   if (isTunable(name)) return undefined
   return refuse(source, tag, offset, `ALTER SYSTEM SET "${name}"`, {
-    detail: 'The setting is managed by the agent or could prevent the server from starting.',
-    hint: 'Only planner, vacuum and checkpoint settings are allowed. Use ALTER DATABASE or ALTER ROLE for other settings.',
+    detail: 'ALTER SYSTEM changes only one node, and the setting must be equal on all nodes.',
+    hint: 'Only planner, vacuum and checkpoint settings are allowed. Use "allwrite config set" for other settings.',
   })
 }

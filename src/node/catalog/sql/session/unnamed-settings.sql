@@ -42,7 +42,7 @@ END $$;
 CREATE OR REPLACE FUNCTION allwrite.count_other_variables(known text[]) RETURNS integer
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  names text[] := known || ARRAY(
+  names text[] := known || string_to_array(current_setting('allwrite.file_settings', true), ',') || ARRAY(
     SELECT f.name FROM pg_show_all_file_settings() f
     UNION ALL SELECT split_part(c, '=', 1) FROM pg_db_role_setting s, unnest(s.setconfig) c);
   shown integer := (SELECT count(*) FROM pg_show_all_settings());
