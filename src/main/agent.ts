@@ -253,6 +253,12 @@ const run = async (): Promise<void> => {
         port: listenPort,
         preamble: new Uint8Array(),
       })),
+    ownAddress: {
+      node: config.node,
+      host: nodeBindAddresses(config).host,
+      port: config.listenPort,
+      preamble: new Uint8Array(),
+    },
     awsConfig: () => awsConfig.current(),
     async readGlobalDatabase() {
       const cluster = await requestSupervisor(clusterDir, 'status')

@@ -25,6 +25,7 @@ import type { Topology } from '../core/topology.ts'
 import type { WritesetRecord } from '../core/writeset.ts'
 import type { ClusterSecrets } from '../core/secrets.ts'
 import type { Journal } from '../journal/contract.ts'
+import type { NodeAddress } from '../login/node-login.ts'
 import type { SqlApplier } from './apply/sql-applier/sql-applier.ts'
 import type { Capture, CaptureOptions } from './capture/capture.ts'
 import type { FeatureSql } from './catalog/install.ts'
@@ -137,6 +138,10 @@ export interface NodeServices {
   readonly clients: ReadonlyMap<number, SessionClient>
   /** The sources of lock reports. A feature adds its own, and removes it when its database closes. */
   readonly lockReporters: Set<LockReporter>
+  /** Functions that close a feature's idle sessions in a database. They are called while a command waits for that database. */
+  readonly vacaters: Set<(database: string) => void>
+  /** Returns the address of this node's port for clients. */
+  readonly ownAddress: () => NodeAddress
   /** Returns true if the node has caught up and accepts clients. */
   readonly serving: () => boolean
   /** Returns true if the node is serving and its server responds. */

@@ -12,6 +12,7 @@ import { backendTraces } from './features/backend-traces/index.ts'
 import { backtrack } from './features/backtrack/index.ts'
 import { bulkLoads } from './features/bulk-loads/index.ts'
 import { concurrentIndexes } from './features/concurrent-indexes/index.ts'
+import { cron } from './features/cron/index.ts'
 import { ctidMarks } from './features/ctid-marks/index.ts'
 import { databases } from './features/databases/index.ts'
 import { exportedSnapshots } from './features/exported-snapshots/index.ts'
@@ -53,6 +54,7 @@ export const features: readonly Feature[] = [
   subscriptions,
   iam,
   aws,
+  cron,
   // The replica role must be left before changes to shared objects are journaled.
   replicaRole,
   sharedObjects,

@@ -124,6 +124,8 @@ export interface NodeOptions {
   readonly readGlobalDatabase: NodeServices['readGlobalDatabase']
   /** Returns the client-facing addresses of the other nodes. */
   readonly addresses: () => readonly NodeAddress[]
+  /** Absent if the node never accepts clients. */
+  readonly ownAddress?: NodeAddress
   /** Returns the current contents of aws.json, or undefined if the cluster has none. */
   readonly awsConfig: () => AwsConfig | undefined
   /** The maximum rate for copying from a donor, in bytes per second. */
@@ -165,6 +167,7 @@ export interface RunningNode {
   readonly slots: SlotWatch
   readonly peers: PeerRequests
   readonly pids: ProcessIds
+  readonly vacaters: NodeServices['vacaters']
   /** See {@link NodeServices.clients}. The code that accepts clients maintains it. */
   readonly clients: Map<number, SessionClient>
   readonly status: () => NodeStatus
@@ -225,6 +228,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     slots,
     peers,
     pids: local.pids,
+    vacaters: services.vacaters,
     clients,
     status: () => statusOf(base, monitors),
     open() {
@@ -476,6 +480,11 @@ function createServices(base: BaseParts, clients: NodeServices['clients']): Node
     pids,
     clients,
     lockReporters: new Set(),
+    vacaters: new Set(),
+    ownAddress() {
+      assert(options.ownAddress !== undefined, 'a node that serves has a port')
+      return options.ownAddress
+    },
     serving: () => isServing(base),
     listening: () => isServing(base) && !later.nodeApi().paused,
     quarantine,

@@ -191,6 +191,7 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
   },
   activity: { 'advisory-locks': 'advisory_lock', 'pid-registry': 'cluster_pid living_session' },
   aws: { 'bulk-loads': 'exclude_load export_load load_threshold' },
+  cron: { activity: 'has_agent' },
   iam: { backtrack: 'backtrack backtrack_position' },
   'logical-messages': { slots: 'cluster_lsn stream_message' },
   'missed-notifications': { activity: 'ask_cluster' },

@@ -226,3 +226,21 @@ test('after a switchover, routing and table locks follow the new primary region'
   await near.reader.query('commit')
   await assertAllEqual(comparableCluster([us, eu]), 60_000)
 })
+
+test('only the primary region runs scheduled jobs', options, async () => {
+  await rowsOf(us.cluster.url, 'create extension pg_cron')
+  await rowsOf(us.cluster.url, `select cron.schedule('1 seconds', 'select')`)
+  for (const [name, { cluster, node }] of Object.entries({ eu, us })) {
+    if ((await valueOf(cluster.pinnedUrl, nodeSql)) !== `n${node}`)
+      await cluster.command(['region', 'switchover', name])
+    const nodes = new Set<unknown>()
+    const since = await valueOf(cluster.url, 'select coalesce(max(runid), 0) from cron.job_run_details')
+    await until(`${name} has run the job repeatedly`, async () => {
+      const runs = `select count(*) from cron.job_run_details where runid > ${String(since)} and status = 'succeeded'`
+      const count = Number(await valueOf(cluster.url, runs))
+      if (count > 1) nodes.add(await valueOf(cluster.url, 'select node from allwrite.cron_state'))
+      return count > 5
+    })
+    assert.deepEqual([...nodes], [node])
+  }
+})

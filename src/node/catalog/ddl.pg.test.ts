@@ -311,7 +311,7 @@ describe('replica identity', () => {
       )
       assert.equal(
         rows[0]?.names,
-        'allwrite.access_keyr allwrite.advisory_lockr allwrite.connectionr allwrite.heartbeatr allwrite.lambda_eventr allwrite.large_objectr allwrite.large_object_pagesr allwrite.living_sessionr allwrite.lock_beatr allwrite.messager allwrite.notificationr allwrite.numberingr allwrite.pinnedr allwrite.sequencer allwrite.slotr allwrite.subscriptionr allwrite.subscription_progressr allwrite.subscription_tabler allwrite.transaction_commitr allwrite.transaction_floorr allwrite.transaction_openr allwrite.transaction_termr allwrite.write_nodesr app.mr app.m1r app.tr',
+        'allwrite.access_keyr allwrite.advisory_lockr allwrite.connectionr allwrite.cron_heartbeatr allwrite.cron_stater allwrite.heartbeatr allwrite.lambda_eventr allwrite.large_objectr allwrite.large_object_pagesr allwrite.living_sessionr allwrite.lock_beatr allwrite.messager allwrite.notificationr allwrite.numberingr allwrite.pinnedr allwrite.sequencer allwrite.slotr allwrite.subscriptionr allwrite.subscription_progressr allwrite.subscription_tabler allwrite.transaction_commitr allwrite.transaction_floorr allwrite.transaction_openr allwrite.transaction_termr allwrite.write_nodesr app.mr app.m1r app.tr',
       )
     } finally {
       await origin.agent.query('ALTER SUBSCRIPTION allwrite SET (slot_name = NONE); DROP SUBSCRIPTION allwrite')

@@ -69,7 +69,10 @@ export class Connections {
 
   /** Asks repeatedly, because connections that return to a pool in the meantime also block the command. */
   async clearPools(database: string, until: AbortSignal): Promise<void> {
-    const ask = (): void => this.command('blocksDatabaseCommand', database)
+    const ask = (): void => {
+      this.command('blocksDatabaseCommand', database)
+      for (const vacate of this.#running.vacaters) vacate(database)
+    }
     ask()
     const timer = setInterval(ask, clearEveryMs)
     if (!until.aborted) await once(until, 'abort')

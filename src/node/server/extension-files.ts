@@ -28,5 +28,6 @@ export function writeExtensionFiles(
     if (!existsSync(path) || readFileSync(path, 'utf8') !== text) writeFileSync(path, text)
     chmodSync(path, 0o644)
   }
-  return `$system${delimiter}${shareDir}`
+  // The installation may have the original pg_cron, which cannot run in a cluster.
+  return `${shareDir}${delimiter}$system`
 }

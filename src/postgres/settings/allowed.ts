@@ -61,6 +61,8 @@ const matches = (name: string, pattern: string): boolean =>
 export const rejectionReasonOf = (name: string): string | undefined =>
   Object.entries(rejectedSettings).find(([, patterns]) => patterns.some((pattern) => matches(name, pattern)))?.[0]
 
+const booleanValue = { allowed: /^(?:on|off|true|false|yes|no|1|0)$/i, rule: 'must be on or off' }
+
 /** The settings of which only some values are allowed. */
 export const restrictedValues: Readonly<Record<string, { readonly allowed: RegExp; readonly rule: string }>> = {
   standard_conforming_strings: {
@@ -76,4 +78,9 @@ export const restrictedValues: Readonly<Record<string, { readonly allowed: RegEx
     allowed: /(?:^|,)\s*"?pgoutput"?\s*(?:,|$)/,
     rule: 'must include pgoutput, because replication between the nodes uses it',
   },
+  // The server takes these for custom settings, and accepts any value (node/features/cron).
+  'cron.log_run': booleanValue,
+  'cron.launch_active_jobs': booleanValue,
+  'cron.enable_superuser_jobs': booleanValue,
+  'cron.max_running_jobs': { allowed: /^\d{1,6}$/, rule: 'must be a decimal integer' },
 }

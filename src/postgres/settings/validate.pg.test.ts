@@ -26,6 +26,7 @@ test('PostgreSQL rejects invalid values, and the error names the user’s line',
   const cases = [
     ['shared_buffers = 1gb', /^line 3: invalid value for parameter "shared_buffers": "1gb"\nHINT: .*"GB"/],
     ["timezone = 'Mars/Olympus'", /^line 3: invalid value for parameter "TimeZone"/],
+    ["cron.timezone = 'Mars/Olympus'", /^line 3: invalid value for parameter "TimeZone"/],
     ['work_mem = 1kB', /^line 3: .* outside the valid range/],
     ['enable_magic = on', /^line 3: unrecognized configuration parameter "enable_magic"$/],
     ['random_page_cost = 1.1x', /^line 3: syntax error/],

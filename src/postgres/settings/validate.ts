@@ -60,6 +60,9 @@ export async function validateSettings(
   } finally {
     rmSync(dir, { recursive: true, force: true })
   }
+  // The server takes this for a custom setting, and accepts any value.
+  const cronZone = settings.findLast(({ name }) => name === 'cron.timezone')
+  if (cronZone !== undefined) await validateSettings([{ ...cronZone, name: 'timezone' }], path, binaries)
 }
 
 /** Extracts PostgreSQL's messages, and translates line numbers of the temporary copy to those of the user's file. */

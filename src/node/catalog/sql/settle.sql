@@ -134,6 +134,7 @@ BEGIN
        AND (n.nspname <> 'allwrite' OR c.relname IN ('sequence', 'heartbeat', 'notification', 'message', 'pinned', 'write_nodes', 'connection', 'access_key', 'lambda_event',
                                                       'subscription', 'subscription_progress', 'subscription_table',
                                                       'slot',
+                                                      'cron_state', 'cron_heartbeat',
                                                       'advisory_lock', 'lock_beat', 'numbering', 'living_session', 'transaction_term', 'transaction_floor',
                                                       'transaction_open', 'transaction_commit', 'large_object', 'large_object_pages'))
        AND c.oid NOT IN (SELECT r.srrelid FROM pg_subscription_rel r WHERE r.srsubid = subscription AND r.srrelid = ANY (relations));
