@@ -542,8 +542,6 @@ export interface Statements {
   readonly total: number
   /** The execution time of all statements, for computing shares. */
   readonly totalMs: number
-  /** Nodes that did not respond. The sums omit them. */
-  readonly missingNodes: readonly string[]
 }
 
 export interface StatementRow {

@@ -114,6 +114,7 @@ export {
 } from './order/row-tracker.ts'
 export type { SpeculativeApplyRequest } from './order/submissions.ts'
 
+export { connectOnDemand } from './server/on-demand.ts'
 export { postgresError } from './server/postgres-error.ts'
 export { captureSettings, queryOf, type LocalServer } from './server/server.ts'
 

@@ -30,6 +30,7 @@ import { sequences } from './features/sequences/index.ts'
 import { settingsView } from './features/settings-view/index.ts'
 import { sharedObjects } from './features/shared-objects/index.ts'
 import { slots } from './features/slots/index.ts'
+import { statementStatistics } from './features/statement-statistics/index.ts'
 import { subscriptions } from './features/subscriptions/index.ts'
 import { tableLocks } from './features/table-locks/index.ts'
 import { uniqueViolations } from './features/unique-violations/index.ts'
@@ -66,6 +67,7 @@ export const features: readonly Feature[] = [
   uniqueViolations,
   generatedValues,
   settingsView,
+  statementStatistics,
   backendTraces,
   verify,
 ]

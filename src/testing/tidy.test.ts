@@ -187,6 +187,7 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
       journal_kept_positions moved_sequences open_sequences place_sequences row_draws set_node settle_sequences truncate_restarted`,
     'shared-objects': 'flag_shared_write shared_write_count',
     slots: 'has_temporary_slot',
+    'statement-statistics': 'replace_statement_functions',
     'table-locks': 'lock_elsewhere lock_for_other',
   },
   activity: { 'advisory-locks': 'advisory_lock', 'pid-registry': 'cluster_pid living_session' },
@@ -199,6 +200,7 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
   sequences: { activity: 'ask_nodes has_agent', 'replica-role': 'as_replica' },
   'shared-objects': { 'large-objects': 'claimed_large_object' },
   slots: { activity: 'ask_cluster has_agent' },
+  'statement-statistics': { activity: 'ask_cluster has_agent' },
   subscriptions: { sequences: 'truncate_restarted' },
   'transaction-ids': { slots: 'record_snapshot slot_file' },
 }

@@ -41,7 +41,7 @@ export interface RouteServices {
 /** Returns the routes by method and path, such as `GET overview`. */
 export function createRoutes({ cluster, monitor, catalog, connections }: RouteServices): ReadonlyMap<string, Route> {
   const sessions = new SessionList(cluster, connections)
-  const statements = new StatementStatistics(cluster, catalog, connections)
+  const statements = new StatementStatistics(connections)
   const timeTravel = new TimeTravel(cluster, connections)
   const audit = (viewer: Viewer, what: string, node: string | null = null): void =>
     monitor.record(eventOf('action', 'info', `${what} by ${nameOf(viewer)}`, node))

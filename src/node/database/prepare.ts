@@ -26,7 +26,9 @@ export interface DatabaseOptions extends CollationsContext, InstallOptions {
 
 /** Switches the database to the formats that this cluster version allows. Idempotent. */
 export const enableFormats = async (admin: pg.Client, clusterVersion: number, node: number): Promise<void> => {
-  if (clusterVersion >= clusterVersions['0.6.0']) await admin.query('SELECT allwrite.use_oid_blocks($1)', [node])
+  if (clusterVersion < clusterVersions['0.6.0']) return
+  await admin.query('SELECT allwrite.use_oid_blocks($1)', [node])
+  await admin.query('SELECT allwrite.replace_extension_functions()')
 }
 
 export const prepareDatabase = async (admin: pg.Client, options: DatabaseOptions): Promise<void> => {

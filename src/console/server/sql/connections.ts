@@ -63,18 +63,12 @@ export class Connections {
   }
 
   /**
-   * Runs a short read-only query that returns one JSON value, on `node` or on any node.
+   * Runs a short read-only query that returns one JSON value, on any node.
    * @throws AllwriteError
    */
-  poll<Result>(
-    identity: SqlIdentity,
-    database: string,
-    sql: string,
-    values: readonly string[] = [],
-    node?: NodeSnapshot,
-  ): Promise<Result> {
+  poll<Result>(identity: SqlIdentity, database: string, sql: string, values: readonly string[] = []): Promise<Result> {
     return this.#limited(identity, database, async () => {
-      const nodes = node === undefined ? this.nodes : [node]
+      const { nodes } = this
       const key = JSON.stringify([identity.user, database, nodes[0]?.info.id])
       const connection = this.#takeIdle(key) ?? (await this.#open(identity, database, nodes))
       this.#busy.add(connection)

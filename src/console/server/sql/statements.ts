@@ -3,23 +3,17 @@
  *
  * @module
  */
-import { internalSqlPattern, isStatementOf } from '../../../core/activity/internal-sql.ts'
 import { quantileMs } from '../../../core/latency.ts'
 import type { Access, ApiError, StatementRow, Statements, StatementsRequest } from '../../api.ts'
 import type { SqlIdentity } from '../access/authenticator.ts'
-import type { Cluster, NodeSnapshot } from '../cluster.ts'
-import { statusOf } from '../http/errors.ts'
-import type { Catalog } from './catalog.ts'
+import type { NodeSnapshot } from '../cluster.ts'
 import type { Connections } from './connections.ts'
 import { redactConstants } from '../../../core/activity/redact.ts'
 import { SharedPoll } from './shared-poll.ts'
 
-/** Reading the view loads all query texts from a file on every node, so it is polled less often than the sessions. */
+/** The nodes exchange their statistics for each read, so they are polled less often than the sessions. */
 const reuseMs = 5_000
-const searchReuseMs = 10_000
-/** Allwrite's functions change only with an upgrade. */
-const sourcesReuseMs = 600_000
-/** Each node reports this many statements for each sort order. */
+/** The number of statements that are read for each sort order. */
 const statementsPerOrder = 250
 
 /** One node's totals for a statement. */
@@ -33,61 +27,33 @@ export interface NodeStatement extends Pick<
   readonly blocksRead: number
 }
 
-interface Location {
-  readonly database: string
-  /** Quoted as in SQL. */
-  readonly schema: string
-}
+type Poll = Pick<Statements, 'unavailable' | 'statements'>
 
-type Poll = Pick<Statements, 'unavailable' | 'statements' | 'missingNodes'>
+const isLoadedSql = `SELECT to_json(EXISTS (SELECT FROM pg_settings WHERE name = 'pg_stat_statements.max'))`
 
-// The schema's owner could rename it and put another view in its place, which would then run with the viewer's
-// privileges. The extension is therefore used only in a schema that a superuser owns.
-const locationSql = `
-  SELECT json_build_object('isLoaded', EXISTS (SELECT FROM pg_settings WHERE name = 'pg_stat_statements.max'),
-                           'schema', (
-    SELECT n.oid::regnamespace FROM pg_extension e JOIN pg_namespace n ON n.oid = e.extnamespace JOIN pg_database d ON d.datname = current_database()
-      JOIN pg_roles r ON r.oid = CASE WHEN n.nspowner = 'pg_database_owner'::regrole THEN d.datdba ELSE n.nspowner END
-     WHERE e.extname = 'pg_stat_statements' AND r.rolsuper))`
+const topSql = (order: string): string =>
+  `(SELECT database, role, hash FROM sums GROUP BY 1, 2, 3 ORDER BY ${order} DESC LIMIT ${statementsPerOrder})`
 
-// Query IDs depend on OIDs, which can differ between nodes, so statements are identified by their text. The agents' own
-// statements are omitted: those of their role, and those that they run in clients' sessions.
-const statementsSql = (schema: string): string => `
+const statementsSql = `
   WITH sums AS (
-    SELECT d.datname AS database, r.rolname AS role, md5(s.query) AS hash, min(left(s.query, 1024)) AS query, sum(s.calls) AS calls,
-           sum(s.total_exec_time) AS "totalMs", max(s.max_exec_time) AS "maxMs", sum(s.rows) AS rows,
+    SELECT s.node, d.datname AS database, r.rolname AS role, md5(s.query) AS hash, min(left(s.query, 1024)) AS query,
+           sum(s.calls) AS calls, sum(s.total_exec_time) AS "totalMs", max(s.max_exec_time) AS "maxMs", sum(s.rows) AS rows,
            sum(s.shared_blks_hit) AS "blocksHit", sum(s.shared_blks_read) AS "blocksRead"
-      FROM ${schema}.pg_stat_statements s JOIN pg_database d ON d.oid = s.dbid JOIN pg_roles r ON r.oid = s.userid
-     WHERE s.calls > 0 AND r.rolname NOT IN ('allwrite', 'allwrite_proxy') AND s.query !~* $1
-     GROUP BY 1, 2, 3)
-  SELECT coalesce(json_agg(t), '[]') FROM (
-    ${['"totalMs"', '"totalMs" / calls', 'calls', 'rows'].map((order) => `(SELECT * FROM sums ORDER BY ${order} DESC LIMIT ${statementsPerOrder})`).join(' UNION ')}) t`
+      FROM allwrite.statements_by_node() s JOIN pg_database d ON d.oid = s.dbid JOIN pg_roles r ON r.oid = s.userid
+     WHERE s.calls > 0 GROUP BY 1, 2, 3, 4)
+  SELECT coalesce(json_agg(sums ORDER BY length(node), node), '[]') FROM sums WHERE (database, role, hash) IN (
+    ${['sum("totalMs")', 'sum("totalMs") / sum(calls)', 'sum(calls)', 'sum(rows)'].map(topSql).join(' UNION ')})`
 
-const sourcesSql = `
-  SELECT coalesce(json_agg(prosrc), '[]') FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang
-   WHERE p.pronamespace = 'allwrite'::regnamespace AND l.lanname IN ('sql', 'plpgsql')`
-
-const createHint = 'Run CREATE EXTENSION pg_stat_statements in the database "postgres".'
 const notLoaded: ApiError = {
   message: 'pg_stat_statements is not loaded',
-  hint: `Add pg_stat_statements to shared_preload_libraries with "allwrite config set". ${createHint}`,
-}
-const notCreated: ApiError = {
-  message: 'pg_stat_statements is loaded, but its extension is in no schema that a superuser owns',
-  hint: createHint,
+  hint: 'Add pg_stat_statements to shared_preload_libraries with "allwrite config set".',
 }
 
 export class StatementStatistics {
-  readonly #cluster: Cluster
-  readonly #catalog: Catalog
   readonly #connections: Connections
   readonly #poll = new SharedPoll<Poll>(reuseMs)
-  readonly #search = new SharedPoll<Location | undefined>(searchReuseMs)
-  readonly #sources = new SharedPoll<readonly string[]>(sourcesReuseMs)
 
-  constructor(cluster: Cluster, catalog: Catalog, connections: Connections) {
-    this.#cluster = cluster
-    this.#catalog = catalog
+  constructor(connections: Connections) {
     this.#connections = connections
   }
 
@@ -97,54 +63,13 @@ export class StatementStatistics {
   }
 
   async #read(identity: SqlIdentity): Promise<Poll> {
-    const { isLoaded, location: here } = await this.#lookIn(identity, identity.database)
-    const location = isLoaded ? (here ?? (await this.#search.get(() => this.#searchOthers(identity)))) : undefined
-    if (location === undefined)
-      return { unavailable: isLoaded ? notCreated : notLoaded, statements: [], missingNodes: [] }
-    const { nodes } = this.#connections
-    const results = await Promise.allSettled(
-      nodes.map(async (node) => {
-        const sql = statementsSql(location.schema)
-        const rows = await this.#connections.poll<readonly NodeStatement[]>(
-          identity,
-          location.database,
-          sql,
-          [internalSqlPattern],
-          node,
-        )
-        return [node.info.id, [...rows, ...commitsOf(node)]] as const
-      }),
-    )
-    const byNode = new Map(results.flatMap((result) => (result.status === 'fulfilled' ? [result.value] : [])))
-    if (byNode.size === 0 && results[0]?.status === 'rejected') throw results[0].reason
-    const missingNodes = this.#cluster.snapshot().nodes.flatMap(({ info }) => (byNode.has(info.id) ? [] : [info.id]))
-    const sources = await this.#sources.get(() => this.#connections.poll(identity, identity.database, sourcesSql))
-    const statements = sumStatements(byNode).filter(({ query }) => !isStatementOf(sources, query))
-    return { unavailable: null, statements, missingNodes }
-  }
-
-  async #lookIn(identity: SqlIdentity, database: string) {
-    const { isLoaded, schema } = await this.#connections.poll<{ isLoaded: boolean; schema: string | null }>(
-      identity,
-      database,
-      locationSql,
-    )
-    return { isLoaded, location: schema === null ? undefined : { database, schema } }
-  }
-
-  /** The view shows the statements of all databases, so any database that has the extension will do. */
-  async #searchOthers(identity: SqlIdentity): Promise<Location | undefined> {
-    await this.#catalog.refreshDatabases()
-    for (const database of this.#catalog.databases.filter((name) => name !== identity.database)) {
-      try {
-        const { location } = await this.#lookIn(identity, database)
-        if (location !== undefined) return location
-      } catch (thrown) {
-        // Skip a database to which this role may not connect.
-        if (statusOf(thrown) === 503) throw thrown
-      }
-    }
-    return undefined
+    const poll = <Result>(sql: string): Promise<Result> => this.#connections.poll(identity, identity.database, sql)
+    if (!(await poll<boolean>(isLoadedSql))) return { unavailable: notLoaded, statements: [] }
+    const rows = await poll<readonly (NodeStatement & { readonly node: string })[]>(statementsSql)
+    const byNode: Map<string, readonly NodeStatement[]> = Map.groupBy(rows, ({ node }) => node)
+    for (const node of this.#connections.nodes)
+      byNode.set(node.info.id, [...(byNode.get(node.info.id) ?? []), ...commitsOf(node)])
+    return { unavailable: null, statements: sumStatements(byNode) }
   }
 }
 

@@ -131,16 +131,11 @@ export function StatementsPage(): VNode {
     <>
       <PageHeader title="Statements" summary="The statements that take the most time, on all nodes." />
       <Loaded from={polled}>
-        {({ unavailable, statements, total, totalMs, missingNodes }) =>
+        {({ unavailable, statements, total, totalMs }) =>
           unavailable !== null ? (
             <SampledStatements reason={unavailable} />
           ) : (
             <>
-              {missingNodes.length > 0 && (
-                <Notice tone="warn" title="The sums are incomplete">
-                  <p>These nodes did not respond: {missingNodes.join(', ')}.</p>
-                </Notice>
-              )}
               <div class="card">
                 <div class="card-header toolbar">
                   <Search label="Search statements" value={filter.search} onChange={(search) => change({ search })} />

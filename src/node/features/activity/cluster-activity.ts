@@ -12,7 +12,7 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import pg from 'pg'
 import { lockLeaseMs } from '../../../core/write-nodes.ts'
-import { queryOf, type NodeServices, type ProcessIds, type Query } from '../../feature-api.ts'
+import type { NodeServices, ProcessIds, Query } from '../../feature-api.ts'
 import { mayBeMoving, readLastKnown, readMoving, type Database } from './last-known.ts'
 import type { Snapshots } from './merge.ts'
 import { localizeLocks, nameObjects, type ObjectNames } from './object-ids.ts'
@@ -66,26 +66,6 @@ interface SnapshotRequest {
   readonly datid?: string
 }
 type NamedSnapshot = Snapshot & { readonly names: ObjectNames }
-
-/** Returns a query function that connects on first use, and again after a failure. Losing the connection does not stop the node. */
-export const connectOnDemand = ({ server, closing }: NodeServices): Query => {
-  let connection: Promise<{ readonly client: pg.Client; readonly query: Query }> | undefined
-  const disconnect = (): void => {
-    connection?.then(({ client }) => client.end()).catch(() => undefined)
-    connection = undefined
-  }
-  closing.addEventListener('abort', disconnect)
-  return async (sql, values) => {
-    connection ??= server.connectSpare('activity').then((client) => ({ client, query: queryOf(client) }))
-    const used = connection
-    try {
-      return await (await used).query(sql, values)
-    } catch (error) {
-      if (connection === used && !(error instanceof pg.DatabaseError && error.severity === 'ERROR')) disconnect()
-      throw error
-    }
-  }
-}
 
 export const createClusterActivity = (services: NodeServices, query: Query): ClusterActivity => {
   const { node, peers, pids, clients } = services

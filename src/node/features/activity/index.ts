@@ -1,7 +1,7 @@
 /** Extends pg_stat_activity, pg_locks, pg_blocking_pids() and the signalling functions to the sessions of all nodes (cluster-activity.ts), and samples the load. */
 import { proxyRole } from '../../../login/proxy-token.ts'
-import { moveBuiltinSql, sqlFile, upcallSqlState, type Feature } from '../../feature-api.ts'
-import { connectOnDemand, createClusterActivity } from './cluster-activity.ts'
+import { connectOnDemand, moveBuiltinSql, sqlFile, upcallSqlState, type Feature } from '../../feature-api.ts'
+import { createClusterActivity } from './cluster-activity.ts'
 import { serveClientCounts } from './client-counts.ts'
 import { startLoadSampler } from './load-sampler.ts'
 import { executeRequest } from './requests.ts'
@@ -19,7 +19,7 @@ export const activity: Feature = {
     sqlFile('features/activity/client-connection.sql'),
   ].join(''),
   start(node) {
-    const serverQuery = connectOnDemand(node)
+    const serverQuery = connectOnDemand(node, 'activity')
     const cluster = createClusterActivity(node, serverQuery)
     const latestLoad = startLoadSampler(node, serverQuery)
     serveClientCounts(node)

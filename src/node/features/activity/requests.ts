@@ -17,6 +17,16 @@ export interface ActivityRequest {
   readonly pid: unknown
 }
 
+/** The requests that other features execute. */
+const forwardedTypes: ReadonlySet<string> = new Set([
+  'client-counts',
+  'missed-notifications',
+  'sequence-order',
+  'sequence-positions',
+  'slots',
+  'statement-statistics',
+])
+
 /** @returns the result, and the names of the nodes that did not respond */
 export const executeRequest = async (
   activity: ClusterActivity,
@@ -28,7 +38,7 @@ export const executeRequest = async (
     missing: missing.map((node) => nodeName(nodeId(node))).join(', '),
   })
   const [type = '', ...words] = String(about).split(' ')
-  if (['sequence-positions', 'sequence-order', 'missed-notifications', 'slots', 'client-counts'].includes(type))
+  if (forwardedTypes.has(type))
     return respond(await activity.forward(type, { databaseOid: database.oid, role: reader.name, words }))
   if (type === 'probe' && typeof pid === 'number') {
     const { missing, sent } = await activity.signal({ pid, signal: type, sender: reader.name }, database)

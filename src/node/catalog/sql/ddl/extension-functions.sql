@@ -5,12 +5,14 @@
  * - The trigger function of tcn would notify only the listeners of its own node.
  * - The functions of sslinfo would describe the agent's connection to the server.
  * - The functions of pg_surgery would change the rows of one node.
+ * - The functions of pg_stat_statements would cover one node, and include the agent's statements.
  */
 
 CREATE OR REPLACE FUNCTION allwrite.replace_extension_functions() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE plpgsql oid;
 BEGIN
+  PERFORM allwrite.replace_statement_functions();
   IF NOT EXISTS (SELECT FROM pg_proc p
                   WHERE p.proname IN ('triggered_change_notification', 'ssl_is_used', 'heap_force_kill')
                    AND p.probin IS NOT NULL) THEN
