@@ -676,7 +676,8 @@ export interface FoundTransactions {
 export interface TransactionInfo extends Author, Omit<RowCounts, 'table'> {
   /** Such as `4711`, or `4711:2` if the position has several transactions. */
   readonly id: string
-  readonly kinds: readonly ChangeKind[]
+  /** Includes `undo` if the transaction has reversed others. */
+  readonly kinds: readonly (ChangeKind | 'undo')[]
   readonly rowCount: number
   /** The first five tables that the transaction changed. */
   readonly tables: readonly string[]

@@ -293,6 +293,13 @@ describe('the web console in a browser', { skip: needsCluster || needsBrowser },
     assert.match(await cluster.command(['write-node']), /n2 is the write node of "postgres"/)
     await act('Drain n2')
     await rowWith(page, 'Nodes', 'n2').getByText('Drained').waitFor()
+    await page.getByRole('button', { name: 'Drain n1', exact: true }).click()
+    await page.getByRole('dialog').getByRole('button', { name: 'Drain n1', disabled: true }).waitFor()
+    await page.keyboard.press('Escape')
+    await goTo(page, 'Overview')
+    await page.getByLabel('Cluster health').getByText('1 of 2 nodes drained').waitFor()
+    await page.getByText('Action "drain" on n2 has finished').waitFor()
+    await goTo(page, 'Nodes')
     await act('Undrain n2')
     const pidOfN2 = async (): Promise<unknown> => (await cluster.status())[1]?.postgresPid
     const pid = await pidOfN2()
@@ -315,10 +322,30 @@ describe('the web console in a browser', { skip: needsCluster || needsBrowser },
     const plot = page.locator('.u-over')
     await plot.dragTo(plot, { sourcePosition: { x: 10, y: 50 }, targetPosition: { x: 100, y: 50 } })
     await page.getByText(/No (samples|load) in this period/).waitFor()
+    const range = page.getByRole('group', { name: 'Time range' })
+    const [dragged, draggedUrl] = [await range.textContent(), page.url()]
+    await range.getByRole('button', { name: 'Zoom out' }).press('Enter')
+    assert.notEqual(page.url(), draggedUrl)
+    await range.getByRole('button', { name: 'Zoom in' }).press('Enter')
+    await page.reload()
+    assert.equal(await range.textContent(), dragged)
     await page.getByRole('button', { name: 'Now' }).click()
     await page.getByRole('figure').waitFor()
     await goTo(page, 'Statements')
     await rowWith(page, 'Top statements', 'pg_sleep(?)').waitFor()
+  })
+
+  test('the list of sessions keeps the keyboard focus if a refresh removes its button', async () => {
+    await using client = await connect(2)
+    const sleeping = client.query('select pg_sleep(600)').catch(() => undefined)
+    await using tab = await openByLink('Sessions')
+    const button = rowWith(tab.page, 'Sessions', 'pg_sleep(600)').getByRole('button', { name: /^Cancel/ })
+    await button.focus()
+    await using other = await connect(1)
+    await other.query(`select pg_cancel_backend(pid) from pg_stat_activity where query = 'select pg_sleep(600)'`)
+    await sleeping
+    await button.waitFor({ state: 'detached' })
+    await tab.page.locator('table:focus').waitFor()
   })
 
   test('the connection string of the cluster endpoint has no password', async () => {

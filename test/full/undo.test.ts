@@ -563,6 +563,11 @@ test(
     ])
     assert.deepEqual(await ids(`only_role => 'clerk'`), [])
     assert.equal((await ids(`only_kind => 'ddl'`)).length, 1)
+    await client.query(`select allwrite.undo('${deletion}')`)
+    assert.deepEqual(await column(`select kinds::text from allwrite.find_transactions(max_count => 2)`), [
+      '{insert,undo}',
+      '{update}',
+    ])
     const listed = await cluster.command([
       'transactions',
       '--table',

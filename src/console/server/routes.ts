@@ -165,8 +165,12 @@ export function createRoutes({ cluster, monitor, catalog, connections }: RouteSe
       handle(input, viewer) {
         const request = nodeActionOf(input, cluster)
         const node = request.action === 'add' ? null : request.node
-        audit(viewer, `Action "${request.action}"${node === null ? '' : ` on ${node}`} was requested`, node)
-        return monitor.operations.start(request)
+        const action = `Action "${request.action}"${node === null ? '' : ` on ${node}`}`
+        audit(viewer, `${action} was requested`, node)
+        return monitor.operations.start(request, (error) => {
+          const outcome = error === null ? 'has finished' : `failed: ${error.message}`
+          monitor.record(eventOf('action', error === null ? 'info' : 'warning', `${action} ${outcome}`, node))
+        })
       },
     },
   }

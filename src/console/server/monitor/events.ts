@@ -70,8 +70,14 @@ function* clusterEvents(before: ClusterSnapshot, after: ClusterSnapshot): Genera
   if (before.paused !== after.paused)
     yield eventOf('cluster', 'info', after.paused ? 'Client traffic was paused' : 'Client traffic was resumed')
   const [oldWriter, writer] = [before, after].map(({ nodes }) => nodes.find(({ info }) => info.isWriter)?.info.id)
-  if (oldWriter !== undefined && writer !== undefined && oldWriter !== writer)
-    yield eventOf('failover', 'warning', `The pinned endpoint failed over from ${oldWriter} to ${writer}`, writer)
+  if (oldWriter !== undefined && writer !== undefined && oldWriter !== writer) {
+    const isPlanned = [...before.nodes, ...after.nodes].some(
+      ({ info }) => info.id === oldWriter && (info.state === 'stopping' || (info.state === 'serving' && info.draining)),
+    )
+    yield isPlanned
+      ? eventOf('cluster', 'info', `The pinned endpoint moved from ${oldWriter} to ${writer}`, writer)
+      : eventOf('failover', 'warning', `The pinned endpoint failed over from ${oldWriter} to ${writer}`, writer)
+  }
   const { leader, problem } = after.journal
   if (leader !== null && leader !== before.journal.leader)
     yield eventOf('cluster', 'info', `${leader} is the etcd leader`)

@@ -198,6 +198,15 @@ test('state changes, failovers, rebuilds and backups become events', () => {
   deepEqual(eventsBetween(after, after), [])
 })
 
+test('a drain of the pinned writer is not a failover', () => {
+  const before = snapshotOf({ nodes: [nodeOf(1, { isWriter: true }), nodeOf(2)] })
+  const after = snapshotOf({ nodes: [nodeOf(1, { draining: true }), nodeOf(2, { isWriter: true })] })
+  deepEqual(
+    eventsBetween(before, after).map(({ kind, severity, text }) => `${kind} ${severity}: ${text}`),
+    ['node info: n1 is draining', 'cluster info: The pinned endpoint moved from n1 to n2'],
+  )
+})
+
 test('each warning has a command, critical ones come first, and a healthy cluster has none', () => {
   const healthy = {
     backups: [{ time: start, position: 1 }],

@@ -27,8 +27,11 @@ export class Operations {
     return this.#operations
   }
 
-  /** @throws AllwriteError unavailable if too many actions are running */
-  start(request: NodeActionRequest): Operation {
+  /**
+   * @param onEnd receives the error if the action has failed
+   * @throws AllwriteError unavailable if too many actions are running
+   */
+  start(request: NodeActionRequest, onEnd: (error: Operation['error']) => void): Operation {
     const dropped =
       this.#operations.length < operationsMax
         ? undefined
@@ -52,9 +55,13 @@ export class Operations {
     }
     const onProgress = (line: string): void =>
       update(({ progress }) => ({ progress: [...progress, line].slice(-progressLinesMax) }))
+    const end = (error: Operation['error']): void => {
+      onEnd(error)
+      update(() => ({ state: error === null ? 'done' : 'failed', endedAt: Date.now(), error }))
+    }
     this.#act(request, onProgress).then(
-      () => update(() => ({ state: 'done', endedAt: Date.now() })),
-      (thrown: unknown) => update(() => ({ state: 'failed', endedAt: Date.now(), error: toApiError(thrown) })),
+      () => end(null),
+      (thrown: unknown) => end(toApiError(thrown)),
     )
     this.#onChange()
     return started

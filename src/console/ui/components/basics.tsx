@@ -17,6 +17,12 @@ export const toneIcons: Readonly<Record<Tone, IconName>> = {
   bad: 'failed',
 }
 
+/** Returns a click handler that ignores the second click of a double click, which would repeat an action. */
+export const onSingleClick =
+  (act: () => unknown) =>
+  ({ detail }: MouseEvent): void =>
+    void (detail <= 1 && act())
+
 interface Titled {
   readonly title: string
   readonly children?: ComponentChildren

@@ -8,6 +8,7 @@ import { useId, useLayoutEffect, useRef } from 'preact/hooks'
 import { toApiError } from '../data/client.ts'
 import { useTask } from '../data/hooks.ts'
 import { focusHeading } from '../router.ts'
+import { onSingleClick } from './basics.tsx'
 import { ErrorNotice, showToast } from './feedback.tsx'
 import { Icon } from './icon.tsx'
 
@@ -107,7 +108,7 @@ export function Confirm({
       type="button"
       class={isDestructive === true ? 'button danger' : 'button primary'}
       aria-disabled={isBusy || isDisabled}
-      onClick={() => isBusy || isDisabled || run(act)}
+      onClick={onSingleClick(() => isBusy || isDisabled || run(act))}
     >
       {isBusy && <Icon name="busy" />}
       {confirmLabel}

@@ -4,8 +4,8 @@
  *
  * @module
  */
-import type { ComponentChildren, VNode } from 'preact'
-import { useEffect, useMemo, useState } from 'preact/hooks'
+import type { ComponentChildren, RefObject, VNode } from 'preact'
+import { useEffect, useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { compareNames, formatCount } from '../format.ts'
 import { Icon } from './icon.tsx'
 
@@ -86,8 +86,22 @@ export function Pager({ label, page, pageSize, total, onChange }: PagerProps): V
   )
 }
 
+/** The browser drops the focus if a refresh moves or removes its row. This returns it to its element, or else to the table. */
+function useKeptFocus(): RefObject<HTMLTableElement | null> {
+  const table = useRef<HTMLTableElement>(null)
+  const { activeElement: focused } = document
+  const hadFocus = table.current?.contains(focused) === true
+  useLayoutEffect(() => {
+    if (!hadFocus || document.activeElement !== document.body) return
+    const target = focused instanceof HTMLElement && focused.isConnected ? focused : table.current
+    target?.focus({ preventScroll: true })
+  })
+  return table
+}
+
 export function Table<Row>({ label, columns, rows, keyOf, pageSize = 50 }: Props<Row>): VNode {
   const [order, setOrder] = useState<Order | undefined>(undefined)
+  const table = useKeptFocus()
   const [wantedPage, setPage] = useState(0)
   const sorted = useMemo(
     () => sortRows(rows, columns.find(({ title }) => title === order?.title)?.sortBy, order?.isDescending === true),
@@ -125,7 +139,7 @@ export function Table<Row>({ label, columns, rows, keyOf, pageSize = 50 }: Props
   return (
     <>
       <div class="table-scroll">
-        <table class="table" aria-label={label}>
+        <table ref={table} class="table" aria-label={label} tabIndex={-1}>
           <thead>
             <tr>{columns.map(header)}</tr>
           </thead>

@@ -23,7 +23,7 @@ type Request = { readonly action: Exclude<Action, 'add'>; readonly node: string 
 
 const effects: Readonly<Record<Action, string>> = {
   drain:
-    'New sessions go to other nodes, and pooled sessions move when their transaction ends. The node keeps applying the journal.',
+    'New sessions go to other nodes, and pooled sessions move when their transaction ends. Clients of the node’s own port and of the pinned endpoint are disconnected, and so are sessions that cannot move. The node keeps applying the journal.',
   undrain: 'The node accepts new sessions again.',
   restart:
     'The node is drained, restarted, and returned to service when it has caught up. Pooled sessions continue on other nodes; direct connections to the node are closed.',
@@ -48,14 +48,26 @@ function ConfirmAction({
   const isLastServing =
     (request.action === 'drain' || request.action === 'restart') &&
     !cluster.nodes.some(({ id, state, draining }) => id !== request.node && state === 'serving' && !draining)
+  const isLastDrain = isLastServing && request.action === 'drain'
   const start = (): Promise<void> =>
     startNodeAction(request.action === 'add' && machines.length > 1 ? { ...request, machine } : request)
   return (
-    <Confirm title={`${label}?`} confirmLabel={label} isDestructive={isLastServing} onConfirm={start} onClose={onClose}>
+    <Confirm
+      title={`${label}?`}
+      confirmLabel={label}
+      isDestructive={isLastServing}
+      isDisabled={isLastDrain}
+      onConfirm={start}
+      onClose={onClose}
+    >
       <p>{effects[request.action]}</p>
       {isLastServing && (
         <Notice tone="warn" title="No other node is accepting sessions">
-          <p>Clients will have to wait for this node, or will get errors.</p>
+          <p>
+            {isLastDrain
+              ? 'Undrain or start another node first.'
+              : 'Clients will have to wait for this node, or will get errors.'}
+          </p>
         </Notice>
       )}
       {request.action === 'add' && machines.length > 1 && (

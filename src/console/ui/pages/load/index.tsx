@@ -17,29 +17,28 @@ import {
   formatCount,
   formatDuration,
   formatPercent,
-  formatPeriod,
   formatRate,
   formatTime,
   unknown,
 } from '../../format.ts'
+import { rangeAround, RangeControls, useRange, type Range } from './range.tsx'
 import { dimensionNames, TopLoad } from './top.tsx'
 
 const dimensions = Object.entries(dimensionNames) as [LoadDimension, string][]
-const [secondsMin, secondsMax] = [60, 86_400]
 /** The grey among the series colours. */
 const othersColor = 5
-
-/** Without `to`, the range ends now and moves with the clock. */
-interface Range {
-  readonly seconds: number
-  readonly to?: number
-}
 
 type Filter = Pick<LoadRequest, LoadDimension>
 
 const sumOf = (values: readonly number[]): number => values.reduce((sum, value) => sum + value, 0)
 
-function LoadChart({ load, onZoom }: { readonly load: Load; readonly onZoom: (range: Range) => void }): VNode {
+interface ChartProps {
+  readonly load: Load
+  readonly nowMs: number
+  readonly onZoom: (range: Range) => void
+}
+
+function LoadChart({ load, nowMs, onZoom }: ChartProps): VNode {
   return useMemo(() => {
     const { time, stepMs, total, by, top, average } = load
     // Sorted by name, so that two series do not swap their colours when they swap ranks.
@@ -61,11 +60,6 @@ function LoadChart({ load, onZoom }: { readonly load: Load; readonly onZoom: (ra
       series.push({ label: 'Others', values, color: othersColor })
       summaries.push(restOf(average, summaries))
     }
-    const zoom = (fromMs: number, toMs: number): void =>
-      onZoom({
-        seconds: Math.min(Math.max(Math.ceil((toMs - fromMs) / 1000), secondsMin), secondsMax),
-        to: Math.round(toMs),
-      })
     return (
       <div class="load-chart">
         <Chart
@@ -77,7 +71,7 @@ function LoadChart({ load, onZoom }: { readonly load: Load; readonly onZoom: (ra
           toMs={(time.at(-1) ?? 0) + stepMs}
           format={formatRate}
           isBars
-          onSelect={zoom}
+          onSelect={(fromMs, toMs) => onZoom(rangeAround((fromMs + toMs) / 2, toMs - fromMs, nowMs))}
         />
       </div>
     )
@@ -114,51 +108,6 @@ function Figures({ load, cluster }: { readonly load: Load; readonly cluster: Ove
   )
 }
 
-function RangeControls({
-  range,
-  nowMs,
-  onChange,
-}: {
-  readonly range: Range
-  readonly nowMs: number
-  readonly onChange: (range: Range) => void
-}): VNode {
-  const { seconds, to = nowMs } = range
-  const spanMs = seconds * 1000
-  const earliest = nowMs - secondsMax * 1000 + spanMs
-  const moveTo = (end: number): void => onChange(end >= nowMs ? { seconds } : { seconds, to: end })
-  return (
-    <div class="toolbar" role="group" aria-label="Time range">
-      <button
-        type="button"
-        class="button square"
-        aria-label="Earlier"
-        aria-disabled={to <= earliest}
-        onClick={() => moveTo(Math.max(to - spanMs, earliest))}
-      >
-        <Icon name="previous" />
-      </button>
-      <span class="muted">
-        {range.to === undefined ? `Last ${formatDuration(spanMs)}` : formatPeriod(to - spanMs, to)}
-      </span>
-      <button
-        type="button"
-        class="button square"
-        aria-label="Later"
-        aria-disabled={range.to === undefined}
-        onClick={() => moveTo(to + spanMs)}
-      >
-        <Icon name="next" />
-      </button>
-      {range.to !== undefined && (
-        <button type="button" class="button" onClick={() => moveTo(nowMs)}>
-          Now
-        </button>
-      )}
-    </div>
-  )
-}
-
 function Filters({
   filter,
   onChange,
@@ -192,7 +141,7 @@ function Filters({
 }
 
 export function LoadPage({ cluster }: { readonly cluster: Overview }): VNode {
-  const [range, setRange] = useState<Range>({ seconds: cluster.demo === undefined ? 900 : 300 })
+  const [range, setRange] = useRange(cluster.demo === undefined ? 900 : 300)
   const [by, setBy] = useState<LoadDimension>('wait')
   const [filter, setFilter] = useState<Filter>({})
   const polled = useQuery('load', { ...range, ...filter, by }, range.seconds > 3600 ? 30_000 : undefined)
@@ -223,7 +172,7 @@ export function LoadPage({ cluster }: { readonly cluster: Overview }): VNode {
             <Filters filter={filter} onChange={setFilter} />
             {load.average > 0 ? (
               <>
-                <LoadChart load={load} onZoom={setRange} />
+                <LoadChart load={load} nowMs={cluster.time} onZoom={setRange} />
                 <div class="columns top">
                   {top(load, 'wait')}
                   {top(load, 'statement')}

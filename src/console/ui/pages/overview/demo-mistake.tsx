@@ -5,6 +5,7 @@
  */
 import type { VNode } from 'preact'
 import type { DemoFigures } from '../../../api.ts'
+import { onSingleClick } from '../../components/basics.tsx'
 import { ErrorNotice } from '../../components/feedback.tsx'
 import { Icon } from '../../components/icon.tsx'
 import { command, isAdmin } from '../../data/client.ts'
@@ -33,7 +34,7 @@ export function DemoMistake({ audit }: Pick<DemoFigures, 'audit'>): VNode {
         type="button"
         class="button small risky"
         aria-disabled={isDisabled}
-        onClick={() => isDisabled || run(() => command('demo/mistake', {}))}
+        onClick={onSingleClick(() => isDisabled || run(() => command('demo/mistake', {})))}
       >
         {isBusy && <Icon name="busy" />}
         Run a wrong UPDATE

@@ -26,6 +26,9 @@ function healthOf({ state, paused, nodes, machines, journal, warnings }: Overvie
   if (journal.problem !== null) return ['bad', 'The journal has a problem']
   if (paused) return ['warn', 'Paused']
   if (serving < nodes.length) return ['warn', `Degraded: ${serving} of ${nodes.length} nodes serving`]
+  const drained = nodes.filter(({ draining }) => draining).length
+  if (drained === serving) return ['bad', 'Unavailable: all nodes are drained']
+  if (drained > 0) return ['warn', `Degraded: ${drained} of ${nodes.length} nodes drained`]
   if (machines.some((machine) => machine.state === 'away')) return ['warn', 'Degraded: a machine is unreachable']
   return warnings.some(({ id }) => id === 'one-vote' || id === 'quorum')
     ? ['warn', 'Serving, but the quorum is at risk']

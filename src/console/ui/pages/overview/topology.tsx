@@ -6,7 +6,7 @@
  */
 import type { VNode } from 'preact'
 import type { EndpointInfo, MachineInfo, NodeInfo, Overview, RegionInfo } from '../../../api.ts'
-import { Badge } from '../../components/basics.tsx'
+import { onSingleClick, Badge } from '../../components/basics.tsx'
 import { showToast } from '../../components/feedback.tsx'
 import { Icon } from '../../components/icon.tsx'
 import { startNodeAction } from '../../components/node-actions.ts'
@@ -65,7 +65,7 @@ function DemoButton({ node, action }: { readonly node: NodeInfo; readonly action
       class={`button small ${isEnabled ? style : ''}`}
       aria-label={`${label} ${node.id}`}
       aria-disabled={!isEnabled}
-      onClick={() => isEnabled && act()}
+      onClick={onSingleClick(() => isEnabled && act())}
     >
       {label}
     </button>

@@ -20,7 +20,7 @@ export const kindLabels: Readonly<Record<ChangeKind, string>> = {
 }
 
 const obstacleOf = ({ kinds }: TransactionInfo): ChangeKind | undefined =>
-  kinds.find((kind) => !['insert', 'update', 'delete'].includes(kind))
+  kinds.find((kind): kind is ChangeKind => !['insert', 'update', 'delete', 'undo'].includes(kind))
 
 /** False if the server is certain to reject an undo of the transaction. */
 export const canUndo = (transaction: TransactionInfo): boolean => obstacleOf(transaction) === undefined
@@ -55,7 +55,8 @@ export function TransactionList({ transactions, selectedIds, onToggle }: Props):
           onChange={() => onToggle(id)}
         />
         <span>
-          {describeTables(transaction)} {obstacle && <Badge>{kindLabels[obstacle]}: cannot be undone</Badge>}
+          {describeTables(transaction)} {transaction.kinds.includes('undo') && <Badge tone="accent">Undo</Badge>}
+          {obstacle && <Badge>{kindLabels[obstacle]}: cannot be undone</Badge>}
           {rowCount > 0 && <small>{describeCounts([transaction])}</small>}
           {ddl !== null && (
             <small>

@@ -72,6 +72,7 @@ export function addTransactions(program: Command): void {
 function describe({ id, time, node, role, kinds, tables, ddl }: Listed): string {
   const changes = [
     ...tables.map((table) => (table['truncated'] === true ? `${String(table['table_name'])}: truncated` : sums(table))),
+    ...(kinds.includes('undo') ? ['undo'] : []),
     ...(kinds.includes('ddl') ? [ddl ?? 'DDL'] : []),
     ...(kinds.includes('large object') ? ['large objects'] : []),
   ]

@@ -5,7 +5,13 @@
  */
 import { redactConstants } from '../../../../core/activity/redact.ts'
 import { position as toPosition, type Position } from '../../../../core/ids.ts'
-import { agentRole, readCommittedChanges, tableName, type Transaction } from '../../../feature-api.ts'
+import {
+  agentRole,
+  readCommittedChanges,
+  tableName,
+  type JournaledChange,
+  type Transaction,
+} from '../../../feature-api.ts'
 import { concernsTables, cut, wantedOf, type Scanner, type TableId } from '../scans.ts'
 import { resolveBacktrackTarget, type BacktrackRange, type Target } from '../timeline.ts'
 import { idText } from './reversal.ts'
@@ -34,7 +40,8 @@ interface TableCounts {
 
 interface Summary {
   readonly transaction: Transaction
-  readonly kinds: Set<Kind>
+  /** `undo` is only a label. Any role can send the notification that sets it. */
+  readonly kinds: Set<Kind | 'undo'>
   readonly tables: Map<string, TableCounts>
   rows: number
   /** The beginning of the client's first DDL statement, without its constants, which can be passwords. */
@@ -64,6 +71,17 @@ async function positionAt(scanner: Scanner, target: Target, range: BacktrackRang
 const justBefore = (target: Target): Target =>
   'position' in target ? { position: target.position - 1 } : { ms: target.ms - 1 }
 
+/** Returns true for the notification that `allwrite.undo()` sends after its writes. */
+const isUndoMark = (change: JournaledChange): boolean =>
+  change.kind === 'insert' && Buffer.from(change.new[0] ?? []).toString() === 'allwrite_undo'
+
+const countsOf = (summary: Summary, schema: string, table: string): TableCounts => {
+  const name = tableName(schema, table)
+  const counts = summary.tables.get(name) ?? { schema, table, inserted: 0, updated: 0, deleted: 0, truncated: false }
+  summary.tables.set(name, counts)
+  return counts
+}
+
 const describe = ({ transaction, kinds, tables, ddl, sharesPosition }: Summary): object => ({
   id: idText({ position: transaction.position, index: sharesPosition ? transaction.index : null }),
   position: transaction.position,
@@ -88,6 +106,9 @@ export async function listTransactions(
   let found: Summary[] = []
   let current: Summary | undefined
   const best = (): Summary[] => found.toSorted(orders[sort]).slice(0, limit)
+
+  const isCurrent = ({ position, index }: Transaction): boolean =>
+    current?.transaction.position === position && current.transaction.index === index
 
   const note = (transaction: Transaction, kind: Kind, isOnTable: boolean): Summary => {
     const previous = current?.transaction.position === transaction.position ? current : undefined
@@ -118,16 +139,13 @@ export async function listTransactions(
     return current
   }
 
-  const countsOf = (summary: Summary, schema: string, table: string): TableCounts => {
-    const name = tableName(schema, table)
-    const counts = summary.tables.get(name) ?? { schema, table, inserted: 0, updated: 0, deleted: 0, truncated: false }
-    summary.tables.set(name, counts)
-    return counts
-  }
-
   await readCommittedChanges(scanner, after, to, {
     wants: () => true,
-    change(transaction, relation, { kind }) {
+    wantsOwn: ({ name }) => name === 'notification',
+    change(transaction, relation, change) {
+      if (relation.schema === 'allwrite')
+        return void (isUndoMark(change) && isCurrent(transaction) && current?.kinds.add('undo'))
+      const { kind } = change
       const summary = note(transaction, kind, isWanted(relation))
       summary.rows += 1
       countsOf(summary, relation.schema, relation.name)[counters[kind]] += 1

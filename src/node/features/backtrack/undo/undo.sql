@@ -110,6 +110,8 @@ BEGIN
       failed := NULL;
       CONTINUE;
     END;
+    -- The notification marks the transaction in the journal (transactions.ts).
+    PERFORM pg_notify('allwrite_undo', '');
     RETURN QUERY SELECT * FROM allwrite.report_undo(mine, matches, max_rows);
     RETURN;
   END LOOP;
