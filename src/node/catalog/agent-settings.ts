@@ -70,6 +70,8 @@ const fixed: Readonly<Record<string, string | null>> = {
   log_min_duration_sample: '-1',
   log_transaction_sample_rate: '0',
   log_parameter_max_length_on_error: '0',
+  'pgaudit.log': 'none',
+  'pgaudit.role': '',
 }
 
 const fixedNames: ReadonlySet<string> = new Set(Object.keys(fixed).map((name) => name.toLowerCase()))

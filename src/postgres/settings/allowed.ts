@@ -7,7 +7,7 @@
 const namesOf = (text: string): readonly string[] => text.trim().split(/\s+/)
 
 /** Preloadable libraries. None of them changes data. */
-export const allowedLibraries: readonly string[] = ['pg_stat_statements', 'auto_explain', 'pg_prewarm']
+export const allowedLibraries: readonly string[] = ['pg_stat_statements', 'auto_explain', 'pg_prewarm', 'pgaudit']
 
 /** The allowed settings that PostgreSQL reads only at server start. */
 const restartNames: ReadonlySet<string> = new Set(

@@ -56,7 +56,7 @@ random_page_cost =`
     detail: `line 2: "wal_level" cannot be set: replication between the nodes depends on it
 line 3: "include" cannot be set: Allwrite manages the files and processes of its servers
 line 4: it is not "name = value"
-line 5: library "pg_cron" cannot be loaded (allowed libraries: pg_stat_statements, auto_explain, pg_prewarm)
+line 5: library "pg_cron" cannot be loaded (allowed libraries: pg_stat_statements, auto_explain, pg_prewarm, pgaudit)
 line 6: it is not "name = value"
 line 7: it is not "name = value"
 line 8: it is not "name = value"`,

@@ -134,10 +134,15 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT count(DISTINCT l.objid) AS number FROM unnest(locked) AS l (objid) WHERE NOT EXISTS (SELECT FROM pg_event_trigger e WHERE e.oid = l.objid))
   SELECT EXISTS (SELECT FROM pg_event_trigger e WHERE age(e.xmin) <= 0 AND allwrite.own_write(e.xmin)
                   AND NOT EXISTS (SELECT FROM journaled j WHERE j.kind = 'statement'
-                                    AND (j.text ~ '\mevent\s+trigger\M' AND strpos(j.text, lower(e.evtname)) > 0 OR j.text ~ '\mreassign\s+owned\M')))
+                                    AND (j.text ~ '\mevent\s+trigger\M' AND strpos(j.text, lower(e.evtname)) > 0 OR j.text ~ '\mreassign\s+owned\M'))
+                  -- Every node runs an extension's script.
+                  AND NOT (EXISTS (SELECT FROM journaled j WHERE j.kind = 'create extension') AND EXISTS (
+                    SELECT FROM pg_depend d
+                     WHERE d.classid = e.tableoid AND d.objid = e.oid AND d.deptype = 'e' AND d.xmin = e.xmin)))
       OR (SELECT d.number FROM dropped d) > (SELECT coalesce(sum(1 + length(j.text) - length(replace(j.text, ',', ''))), 0) FROM journaled j
                                               WHERE j.kind = 'statement' AND j.text ~ '\mdrop\s+event\s+trigger\M')
-         -- DROP ... CASCADE of a function and DROP OWNED also drop event triggers.
+         -- DROP ... CASCADE of a function, DROP OWNED and DROP EXTENSION also drop event triggers.
+         AND NOT EXISTS (SELECT FROM journaled j WHERE j.kind = 'drop extension')
          AND NOT EXISTS (SELECT FROM journaled j WHERE j.kind LIKE 'drop %' AND (j.text ~ '\mcascade\M' OR j.kind = 'drop owned'))
       OR (SELECT count(*) FROM pg_event_trigger e WHERE e.evtname ~ '^[!~]allwrite_ddl_' AND e.evtenabled = 'A' AND e.evtowner = 'allwrite'::regrole) <> 6
       OR EXISTS (SELECT FROM pg_event_trigger e WHERE e.evtname <> 'allwrite_login' AND e.evtname !~ '^[!~]allwrite_ddl_'

@@ -17,12 +17,12 @@ BEGIN
     UNION ALL SELECT 'check_function_bodies', 'off') r);
 END $$;
 
--- The memory, worker and extension settings that the session has chosen.
+-- The memory, worker and extension settings that the session has chosen. Other nodes must not audit its commands again.
 CREATE OR REPLACE FUNCTION allwrite.chosen_settings() RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT coalesce(jsonb_object_agg(s.name, current_setting(s.name)), '{}') FROM pg_show_all_settings() s
    WHERE s.source = ANY ('{global, database, user, database user, client, session}')
-     AND s.context IN ('user', 'superuser')
+     AND s.context IN ('user', 'superuser') AND NOT starts_with(s.name, 'pgaudit.')
      AND (s.category = 'Customized Options' OR starts_with(s.name, 'max_parallel_')
           OR s.name IN ('work_mem', 'maintenance_work_mem', 'hash_mem_multiplier'))
 $$;
@@ -38,7 +38,7 @@ SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
   SELECT NOT EXISTS (SELECT FROM (SELECT oid FROM pg_class WHERE oid = ANY ($1) AND relkind IN ('r', 'm') OFFSET 0) c
                       WHERE pg_relation_size(c.oid) > 0)
      AND NOT EXISTS (SELECT FROM pg_get_loaded_modules() m WHERE split_part(m.file_name, '.', 1) <> ALL (
-                       '{plpgsql, pg_walinspect, pg_stat_statements, auto_explain, pg_prewarm}'))
+                       '{plpgsql, pg_walinspect, pg_stat_statements, auto_explain, pg_prewarm, pgaudit}'))
 $$;
 REVOKE ALL ON FUNCTION allwrite.is_catalog_only(oid[]) FROM PUBLIC;
 
