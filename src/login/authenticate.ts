@@ -1,19 +1,22 @@
 /**
- * Authenticates a client with SCRAM against its role's verifier (auth.c, auth-sasl.c, crypt.c). If the role is unknown,
- * has no SCRAM verifier or has an expired password, the client goes through the same exchange and gets the same error
- * as for a wrong password.
+ * Authenticates a client with SCRAM or MD5 against its role's verifier (auth.c, auth-sasl.c, crypt.c). If the role is
+ * unknown, has no usable verifier or has an expired password, the client goes through a SCRAM exchange and gets the same
+ * error as for a wrong password.
  *
  * @module
  */
 import { randomBytes } from 'node:crypto'
 import { AllwriteError } from '../core/errors.ts'
+import { isSameSecret } from '../wire/constant-time.ts'
 import {
+  authenticationMd5Password,
   authenticationOk,
   authenticationSasl,
   authenticationSaslContinue,
   authenticationSaslFinal,
   parseSaslInitialResponse,
 } from '../wire/pgwire/login-messages.ts'
+import { isMd5Hash, md5Response, md5SaltBytes } from '../wire/pgwire/md5.ts'
 import {
   mockVerifier,
   nonceBytes,
@@ -96,6 +99,8 @@ export interface AuthenticationContext {
   readonly wrongCertificate: boolean
   /** The secret from which salts for nonexistent roles are derived. It is the same on all nodes of a cluster. */
   readonly mockSecret: Buffer
+  /** Further verifiers that admit the client. It must have their keys, because it is not told their salts. */
+  readonly alternatives?: readonly string[]
 }
 
 /**
@@ -126,13 +131,78 @@ export const authenticate = async (
   }
   const first = scramServerFirst({ verifier, mechanism, endPointHash, nonce: randomBytes(nonceBytes) }, clientFirst)
   socket.write(authenticationSaslContinue(first.message))
-  const result = scramServerFinal(first.state, await readSasl(channel))
+  const clientFinal = await readSasl(channel)
+  let result = scramServerFinal(first.state, clientFinal)
+  for (const text of context.alternatives ?? []) {
+    const other = !result.ok && role?.expired === false && parseVerifier(text)
+    if (other) result = scramServerFinal({ ...first.state, verifier: other }, clientFinal)
+  }
   if (!result.ok || context.wrongCertificate)
-    throw new AllwriteError('protocol', `password authentication failed for user "${user}"`, { sqlState: '28P01' })
+    throw passwordFailure(user, role, result.ok ? 'certificate' : 'scram-sha-256')
   socket.write(Buffer.concat([authenticationSaslFinal(result.serverFinal), authenticationOk()]))
-  if (!role?.canLogin)
-    throw new AllwriteError('protocol', `role "${user}" is not permitted to log in`, { sqlState: '28000' })
+  requireLogin(user, role)
   return result.keys
+}
+
+/** Like {@link authenticate}, for a role with an MD5 hash that has not expired. */
+export const authenticateByMd5 = async (
+  channel: Channel,
+  user: string,
+  { role, wrongCertificate }: AuthenticationContext,
+): Promise<void> => {
+  const salt = randomBytes(md5SaltBytes)
+  channel.socket.write(authenticationMd5Password(salt))
+  const response = await readPassword(channel)
+  const isRight = isMd5Hash(role?.verifier) && isSameSecret(response ?? '', md5Response(role.verifier, salt))
+  if (!isRight || wrongCertificate) throw passwordFailure(user, role, isRight ? 'certificate' : 'md5')
+  channel.socket.write(authenticationOk())
+  requireLogin(user, role)
+}
+
+/** @throws AllwriteError 28000 unless the role exists and has LOGIN */
+export function requireLogin(user: string, role: RoleRecord | undefined): asserts role is RoleRecord {
+  if (role?.canLogin) return
+  const problem = role === undefined ? 'does not exist' : 'is not permitted to log in'
+  throw new AllwriteError('protocol', `role "${user}" ${problem}`, { sqlState: '28000' })
+}
+
+/**
+ * Returns the error for a wrong password. Its cause has the real reason, which only the log shows.
+ * @param check the check that has failed
+ */
+export function passwordFailure(
+  user: string,
+  role: RoleRecord | undefined,
+  check: 'scram-sha-256' | 'md5' | 'certificate',
+): AllwriteError {
+  const reason = (): string => {
+    if (role === undefined) return 'The role does not exist.'
+    if (check === 'certificate') return wrongCertificateReason
+    if (role.verifier === null) return 'The role has no password.'
+    if (role.expired) return 'The password has expired.'
+    if (check === 'scram-sha-256' && isMd5Hash(role.verifier))
+      return 'The role has an MD5 password, but pg_hba.conf requires scram-sha-256.'
+    return 'The password does not match.'
+  }
+  const message = `password authentication failed for user "${user}"`
+  return new AllwriteError('protocol', message, { sqlState: '28P01', cause: reason() })
+}
+
+export const wrongCertificateReason = 'The common name of the client certificate is not the name of the role.'
+
+/** An IAM token of temporary credentials contains their session token, which takes a few kB. */
+const passwordBytesMax = 16 * 1024
+
+/** Reads a PasswordMessage. Returns undefined if it is too long. */
+export async function readPassword({ reader }: Channel): Promise<string | undefined> {
+  const type = (await reader.read(1))[0]
+  if (type !== 0x70) throw new AllwriteError('protocol', `expected password response, got message type ${type}`)
+  const length = (await reader.read(4)).readUInt32BE(0) - 4
+  if (length < 1) throw new AllwriteError('protocol', 'invalid message length')
+  if (length > passwordBytesMax) return undefined
+  const body = await reader.read(length)
+  if (body.indexOf(0) !== length - 1) throw new AllwriteError('protocol', 'invalid password packet size')
+  return body.toString('utf8', 0, length - 1)
 }
 
 const readSasl = async (channel: Channel): Promise<Buffer> => {

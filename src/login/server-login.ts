@@ -1,6 +1,6 @@
 /**
  * Logs in to a PostgreSQL server or an agent with SCRAM, using a password or the keys recovered from the client's own
- * login. A server that does not request SCRAM is rejected, because its identity cannot be verified.
+ * login. If a role has an MD5 hash, its agent logs in with that. A server that requests neither is rejected.
  *
  * @module
  */
@@ -12,9 +12,11 @@ import {
   AuthCode,
   parseParameterStatus,
   parseSaslMechanisms,
+  passwordMessage,
   saslInitialResponse,
   saslResponse,
 } from '../wire/pgwire/login-messages.ts'
+import { md5Response } from '../wire/pgwire/md5.ts'
 import { scramClientFinal, scramClientFirst, scramClientVerify } from '../wire/pgwire/scram-client.ts'
 import type { ScramClientState, ScramCredentials } from '../wire/pgwire/scram-client.ts'
 import { nonceBytes, scramMechanism } from '../wire/pgwire/scram.ts'
@@ -27,6 +29,8 @@ const messageBytesMax = 1024 * 1024
  * are dropped.
  */
 const noticeBytesMax = 64 * 1024
+
+export type ServerCredentials = ScramCredentials | { readonly kind: 'md5'; readonly hash: string }
 
 /** The information that the server sent during login. */
 export interface ServerLogin {
@@ -61,13 +65,13 @@ const readMessage = async (reader: ByteReader): Promise<{ type: string; body: Bu
 export const loginToServer = async (
   socket: Socket,
   reader: ByteReader,
-  credentials: ScramCredentials,
+  credentials: ServerCredentials,
 ): Promise<ServerLogin> => {
   await authenticate(socket, reader, credentials)
   return readUntilReady(reader)
 }
 
-const authenticate = async (socket: Socket, reader: ByteReader, credentials: ScramCredentials): Promise<void> => {
+const authenticate = async (socket: Socket, reader: ByteReader, credentials: ServerCredentials): Promise<void> => {
   let client: ScramClientState | undefined
   let serverSignature: Buffer | undefined
   let proven = false
@@ -76,11 +80,17 @@ const authenticate = async (socket: Socket, reader: ByteReader, credentials: Scr
     if (type === 'N') continue
     const code = type === 'R' && body.length >= 4 ? body.readInt32BE(0) : -1
     const data = body.subarray(4)
-    if (code === AuthCode.sasl && parseSaslMechanisms(data).includes(scramMechanism)) {
+    // The role's password has been replaced by one of the other kind.
+    if (code === (credentials.kind === 'md5' ? AuthCode.sasl : AuthCode.md5))
+      throw new AllwriteError('postgres', 'password authentication failed', { sqlState: '28P01' })
+    if (code === AuthCode.md5 && credentials.kind === 'md5') {
+      socket.write(passwordMessage(md5Response(credentials.hash, data)))
+      proven = true
+    } else if (code === AuthCode.sasl && parseSaslMechanisms(data).includes(scramMechanism)) {
       const first = scramClientFirst(randomBytes(nonceBytes))
       client = first.state
       socket.write(saslInitialResponse(scramMechanism, first.message))
-    } else if (code === AuthCode.saslContinue && client) {
+    } else if (code === AuthCode.saslContinue && client && credentials.kind !== 'md5') {
       const final = scramClientFinal(client, data, credentials)
       serverSignature = final.serverSignature
       socket.write(saslResponse(final.message))

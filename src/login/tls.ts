@@ -29,7 +29,15 @@ export interface TlsFiles {
  */
 export type ClientCertificate =
   | { readonly state: 'unchecked' | 'none' }
-  | { readonly state: 'verified'; readonly commonName: string | undefined }
+  | { readonly state: 'verified'; readonly commonName: string | undefined; readonly subject?: string }
+
+/** The client has presented a certificate that is not valid for the configured CA. */
+export class CertificateError extends ClosedError {
+  constructor(reason: unknown) {
+    super()
+    this.message = `could not verify the client certificate: ${reason instanceof Error ? reason.message : String(reason)}`
+  }
+}
 
 export interface TlsIdentity {
   readonly context: SecureContext
@@ -140,7 +148,8 @@ export const startTls = (socket: Socket, identity: TlsIdentity, protocol = alpnN
     socket.on('close', () => secured.destroy())
     secured.once('secure', () => {
       const clientCertificate = shownBy(secured, identity)
-      if (clientCertificate === undefined) {
+      if (clientCertificate instanceof CertificateError) {
+        reject(clientCertificate)
         secured.destroy()
         return
       }
@@ -154,18 +163,23 @@ export interface Secured {
   readonly clientCertificate: ClientCertificate
 }
 
-/** Returns the state of the client's certificate, or undefined if the certificate is invalid. */
-const shownBy = (secured: TLSSocket, identity: TlsIdentity): ClientCertificate | undefined => {
+/** Returns the state of the client's certificate, or the reason why it is invalid. */
+const shownBy = (secured: TLSSocket, identity: TlsIdentity): ClientCertificate | CertificateError => {
   if (!identity.asksClients) return { state: 'unchecked' }
   const shown = secured.getPeerCertificate()
   // Node returns an empty object if there is no certificate.
   if (Object.keys(shown).length === 0) return { state: 'none' }
   const verifyError = verifyErrorOf(secured)
   assert(verifyError !== undefined, "Node.js reports whether a client's certificate is valid")
-  if ((verifyError() ?? null) !== null) return undefined
+  const reason = verifyError() ?? null
+  if (reason !== null) return new CertificateError(reason)
   // Multiple common names are returned as an array. The certificate's identity is then ambiguous.
   const commonName: unknown = shown.subject.CN
-  return { state: 'verified', commonName: typeof commonName === 'string' ? commonName : undefined }
+  const subject = Object.entries(shown.subject)
+    .map(([name, value]) => `${name}=${String(value)}`)
+    .toReversed()
+    .join()
+  return { state: 'verified', commonName: typeof commonName === 'string' ? commonName : undefined, subject }
 }
 
 /**

@@ -19,6 +19,7 @@ import { configPathOf } from '../control/supervisor/helper-process.ts'
 import { deriveHttpToken } from '../control/http/http-access.ts'
 import { statusEveryMs, type AgentStatus, type ParentMessage } from '../control/ipc/messages.ts'
 import { formatLogLine, serializeError } from '../control/log-text.ts'
+import { logLimitsOf } from '../control/logs/options.ts'
 import { createNodeApi } from '../control/http/node-api.ts'
 import { holdsSocket } from '../control/http/socket-owner.ts'
 import { newestClusterVersion } from '../core/cluster-version.ts'
@@ -58,6 +59,10 @@ const { sendMessage: send, sendFinalMessage: sendFinal } = await openChannel({
   onMessage: (message) => onMessage(message),
 })
 
+/** Rereads the configuration until the cluster has reached the newest version. */
+const followClusterVersion = (version: number) => (): number =>
+  version < newestClusterVersion ? (version = readAgentConfig(path).clusterVersion) : version
+
 const run = async (): Promise<void> => {
   if (path === '') throw new AllwriteError('configuration', 'usage: agent CONFIG.json')
   const config = readAgentConfig(path)
@@ -73,7 +78,8 @@ const run = async (): Promise<void> => {
   // A log that cannot be written, for example on a full disk, must not stop the agent. Its lines are dropped.
   logFile.on('error', () => undefined)
   process.stderr.on('error', () => undefined)
-  for (const name of ['agent.log', 'postgres.log']) startLogRotation(join(config.nodeDir, name))
+  for (const name of ['agent.log', 'postgres.log'])
+    startLogRotation(join(config.nodeDir, name), logLimitsOf(clusterDir))
   const logLines =
     config.logFormat === 'json' ? logFile : { write: (line: string) => void logFile.write(formatLogLine(line)) }
   const log = pino(
@@ -86,7 +92,7 @@ const run = async (): Promise<void> => {
   let cutOffAtMs = -Infinity
   let failed: { readonly nodes: readonly number[]; readonly atMs: number } = { nodes: [], atMs: -Infinity }
   const goneMachineListeners = new Set<(machines: readonly number[]) => void>()
-  let { clusterVersion } = config
+  const clusterVersion = followClusterVersion(config.clusterVersion)
   const awsConfig = createAwsConfigSource(join(clusterDir, 'aws.json'))
 
   const fail = (error: unknown): void => {
@@ -238,10 +244,7 @@ const run = async (): Promise<void> => {
     // Reread the file on each call, because the supervisor rewrites it when the membership changes.
     peers: () => readAgentConfig(path).peers,
     placement: () => readAgentConfig(path),
-    clusterVersion() {
-      if (clusterVersion < newestClusterVersion) ({ clusterVersion } = readAgentConfig(path))
-      return clusterVersion
-    },
+    clusterVersion,
     history: () => readAgentConfig(path).history,
     isCutOff: () => performance.now() - cutOffAtMs < cutOffMs,
     hasFailed: (node) => failed.nodes.includes(node) && performance.now() - failed.atMs < failedMs,
@@ -318,6 +321,7 @@ const run = async (): Promise<void> => {
     serverLogFile: join(config.nodeDir, 'postgres.log'),
     hbaFile: join(clusterDir, 'pg_hba.conf'),
     awsConfig: () => awsConfig.current(),
+    clusterVersion,
     log,
     threads: config.threads,
     onFatal: fail,

@@ -18,6 +18,7 @@
  */
 import { readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
+import { logLimitsOf } from '../control/logs/options.ts'
 import { openChannel } from '../control/ipc/channel.ts'
 import type { ParentMessage } from '../control/ipc/messages.ts'
 import { AllwriteError } from '../core/errors.ts'
@@ -104,7 +105,8 @@ const limit = (fields: Readonly<Record<string, unknown>>, name: string): Record<
  */
 const leaderMsMax = 1_000
 
-const log: Log = (level, message) => void process.stderr.write(`${level.toUpperCase()}  ${message}\n`)
+const log: Log = (level, message) =>
+  void process.stderr.write(`${new Date().toISOString()} ${level.toUpperCase()}  ${message}\n`)
 
 const [, , configPath, channelPath] = process.argv
 let onMessage: (message: ParentMessage) => void = () => undefined
@@ -271,9 +273,9 @@ const listen = (): void => {
 // The journal keeps running if the disk is too full even for its log. Rejected clients receive the same error.
 process.stderr.on('error', () => undefined)
 if (configPath !== undefined) {
-  startLogRotation(join(dirname(configPath), 'journal.log'))
+  startLogRotation(join(dirname(configPath), 'journal.log'), logLimitsOf(dirname(configPath)))
   // The supervisor reads and rotates etcd's log. The higher bound takes effect only while no supervisor runs.
-  startLogRotation(join(dirname(configPath), 'etcd', 'etcd.log'), 1.25 * logBytesMax)
+  startLogRotation(join(dirname(configPath), 'etcd', 'etcd.log'), { bytesMax: 1.25 * logBytesMax })
 }
 listen()
 enqueue(open)

@@ -9,6 +9,7 @@
  * @module
  */
 import { dirname, join } from 'node:path'
+import { logLimitsOf } from '../control/logs/options.ts'
 import { openChannel } from '../control/ipc/channel.ts'
 import { readCredentials } from '../control/machines/credentials.ts'
 import { serviceNames, readLinkConfig } from '../control/machines/link-config.ts'
@@ -31,7 +32,7 @@ const { sendMessage: send, sendFinalMessage: sendFinal } = await openChannel({
 
 const run = async (): Promise<void> => {
   if (path === '') throw new AllwriteError('configuration', 'usage: link CONFIG.json')
-  startLogRotation(join(dirname(path), 'link.log'))
+  startLogRotation(join(dirname(path), 'link.log'), logLimitsOf(dirname(path)))
   let config = readLinkConfig(path)
   let offers = new Map(Object.entries(config.offers))
   let credentials = readCredentials(config.dir)

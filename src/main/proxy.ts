@@ -13,6 +13,7 @@ import { AllwriteError } from '../core/errors.ts'
 import { forwardCancel, serveCancels } from '../control/ipc/cancels.ts'
 import { openChannel } from '../control/ipc/channel.ts'
 import { readProxyConfig } from '../control/config/proxy-config.ts'
+import { logLimitsOf } from '../control/logs/options.ts'
 import { startLogRotation } from '../postgres/index.ts'
 import { startProxy, type Proxy } from '../proxy/index.ts'
 
@@ -33,7 +34,7 @@ const report = async (): Promise<void> => running && send({ type: 'proxy', statu
 
 const run = async (): Promise<void> => {
   if (path === '') throw new AllwriteError('configuration', 'usage: proxy CONFIG.json')
-  startLogRotation(join(dirname(path), 'proxy.log'))
+  startLogRotation(join(dirname(path), 'proxy.log'), logLimitsOf(dirname(path)))
   const log = (message: string) => void process.stderr.write(`${new Date().toISOString()} ${message}\n`)
   const runtime = socketPath && dirname(socketPath)
   const proxy = await startProxy({

@@ -42,7 +42,7 @@ export {
 } from './find-process.ts'
 export { assertReachable, ensureOwned, serverIdentity, type Identity } from './identity.ts'
 export { stopLeftoverServer, processesOf, sendSignal } from './leftover-server.ts'
-export { logBytesMax, rotateLog, startLogRotation } from './log-rotation.ts'
+export { logBytesMax, rotateClosedLog, rotateLog, startLogRotation, type RotationLimits } from './log-rotation.ts'
 export {
   processActivity,
   processAlive,

@@ -4,7 +4,7 @@
  * @module
  */
 import { spawn, type ChildProcess } from 'node:child_process'
-import { chmodSync, closeSync, mkdirSync, openSync, readSync, renameSync, statSync, writeFileSync } from 'node:fs'
+import { chmodSync, closeSync, mkdirSync, openSync, readSync, statSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError, assert } from '../core/errors.ts'
@@ -18,7 +18,7 @@ import {
   stopLeftoverServer,
   processesOf,
 } from './leftover-server.ts'
-import { logBytesMax } from './log-rotation.ts'
+import { rotateClosedLog } from './log-rotation.ts'
 import { probe } from './probe.ts'
 import { processCommand, processCpuMs } from './proc.ts'
 import { socketPathBytesMax } from './runtime-dir.ts'
@@ -85,7 +85,8 @@ const stopSignal = { smart: 'SIGTERM', fast: 'SIGINT', immediate: 'SIGQUIT' } as
 const defaultHba = [
   `local all,replication ${superuser} scram-sha-256`,
   'local template0 all reject',
-  'local all all scram-sha-256',
+  // This method uses SCRAM unless the role has an MD5 hash.
+  'local all all md5',
 ]
 
 /** Matches the server's error if a predecessor's PID file or shared memory still exists. */
@@ -147,7 +148,7 @@ function prepare(options: PostgresOptions): void {
     mode: 0o600,
   })
   ensureOwned(hbaFile, identity)
-  if (fileSize(options.logFile) > logBytesMax) renameSync(options.logFile, `${options.logFile}.1`)
+  rotateClosedLog(options.logFile)
 }
 
 interface Started {

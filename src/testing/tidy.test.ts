@@ -285,14 +285,14 @@ const renamers: Readonly<Record<string, string>> = {
   'control/machines/journal-etcd.ts': "moves etcd's directory",
   'control/lineage/recovery.ts': "moves etcd's directory",
   'control/regions/enter-epoch.ts': 'moves directories',
-  'control/supervisor/child.ts': 'rotates a log',
+  'control/logs/forward.ts': 'saves cursors twice a second, which need not be durable',
   'journal/etcd/leave.ts': 'swaps directories',
   'journal/file/disk.ts': 'provides rename to rollover.ts',
   'journal/file/rollover.ts': 'names a preallocated segment, which stays open, on a disk that tests simulate',
   'node/join/copy.ts': 'swaps a data directory and its certification log in a fixed order',
   'postgres/base-backup.ts': 'publishes a directory',
   'postgres/data-dir.ts': 'publishes a directory',
-  'postgres/server.ts': 'rotates a log',
+  'postgres/log-rotation.ts': 'rotates logs',
   'postgres/symlinks.ts': 'replaces a symbolic link',
 }
 

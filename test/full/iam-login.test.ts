@@ -357,7 +357,7 @@ test('only superusers manage keys, and an invalid key is rejected with its reaso
     `seal_verifier('ann', '', 'x')`,
     `temporary_key('client', '')`,
     `real_verifier('')`,
-    `set_temporary_verifier(10)`,
+    `set_agent_verifier(10, false)`,
   ])
     assert.equal(await outcomeOf(reader.query(`select allwrite.${call}`)), '42501', call)
   assert.deepEqual((await reader.query('select * from allwrite.access_key')).rows, [])

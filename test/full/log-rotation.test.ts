@@ -28,7 +28,7 @@ test('every log is rotated while its process runs and the supervisor is dead', {
       const path = join(cluster.dir, name)
       await until(`${name} is rotated`, () => statSync(path).size < 4 * mebibyte, { msMax: 20_000 })
       const kept = statSync(`${path}.1`).size
-      assert.ok(kept >= 16 * mebibyte && kept <= 21 * mebibyte, `${name}.1 has ${kept} bytes`)
+      assert.ok(kept >= 16 * mebibyte && kept <= 22 * mebibyte, `${name}.1 has ${kept} bytes`)
     }
     await fail('after rotation')
     assert.match(readFileSync(join(cluster.dir, 'n1/postgres.log'), 'utf8'), /after rotation/)

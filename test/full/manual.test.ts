@@ -136,6 +136,11 @@ test('operate, monitor: each command behaves as documented', options, async () =
   assert.match(await type("allwrite psql n3 -c 'show log_min_duration_statement'"), /500ms/)
   const pools = await type("psql -h 127.0.0.1 -p 15432 -U postgres pgbouncer -c 'SHOW POOLS'", await login())
   assert.match(pools, /cl_active/)
+  assert.match(
+    await type('allwrite logs --since "1 hour ago"'),
+    /proxy INFO connection authorized .*database="pgbouncer"/,
+  )
+  await (await begin('allwrite logs --follow --json', /"database":"pgbouncer"/)).end()
   const proxy = 'allwrite proxy --port 25432 --reader-port 25433 --pinned-port 25434 --http-port 25435'
   const another = await begin(proxy, /25432/)
   const both = { ...(await login()), PGUSER: 'postgres', PGHOST: '127.0.0.1,127.0.0.1', PGPORT: '25432,15432' }

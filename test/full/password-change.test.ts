@@ -37,7 +37,7 @@ const hashed = (password: string): string => {
   const stored = createHash('sha256').update(key('Client Key').digest()).digest('base64')
   return `SCRAM-SHA-256$4096:${salt.toString('base64')}$${stored}:${key('Server Key').digest('base64')}`
 }
-const setTemporary = (role: string): string => `select allwrite.set_temporary_verifier('${role}'::regrole)`
+const setTemporary = (role: string): string => `select allwrite.set_agent_verifier('${role}'::regrole, false)`
 
 /** Creates a role with the password `old`, and opens sessions that have each written a row. */
 const sessionsOf = async (role: string, address: string, count: number): Promise<Client[]> => {

@@ -7,6 +7,7 @@ import type { LoadRow } from '../../core/activity/load.ts'
 import type { LatencyHistogram } from '../../core/latency.ts'
 import type { VerificationSummary } from '../../core/verification.ts'
 import type { ClusterSecrets } from '../../core/secrets.ts'
+import type { AuditLog } from '../../login/audit.ts'
 import type { HbaRule } from '../../wire/hba/rules.ts'
 import type {
   DemoFigures,
@@ -30,6 +31,8 @@ export interface Cluster {
   journalEnd(signal: AbortSignal): Promise<number>
   /** Returns the pg_hba.conf rules as of the last reload. */
   rules(): readonly HbaRule[]
+  /** Logs the logins and logouts. */
+  readonly auditLog: AuditLog
   /** The superuser that the agents connect as. Its password is the cluster's secret. */
   readonly agent: { readonly user: string; readonly secrets: () => ClusterSecrets }
   /** Returns the role under which a session from a one-time link runs SQL, and that role's stored password. */

@@ -78,7 +78,7 @@ export function createConsoleServer(options: ConsoleOptions): ConsoleServer {
 
   const login = async (input: unknown, response: ServerResponse, transport: Transport): Promise<string> => {
     const { token } = parseInput({ token: v.nullish(text) }, input)
-    if (token != null) return authenticator.loginByLink(token)
+    if (token != null) return authenticator.loginByLink(token, transport)
     if (!acceptsPasswords(response.req.headers, transport)) {
       const hint = 'Start the cluster with --tls-cert and --tls-key, or use a one-time link from "allwrite console".'
       throw new HttpError(403, 'without TLS, passwords are accepted only from this machine', hint)

@@ -5,6 +5,7 @@
  * @module
  */
 import { Command, CommanderError } from 'commander'
+import { addLogs } from '../logs/command.ts'
 import { addConfig } from '../settings/command.ts'
 import type { Programs } from '../supervisor/supervisor.ts'
 import { formatCliError, exitCodes } from './errors.ts'
@@ -89,6 +90,7 @@ function addCommands(program: Command, programs: Programs, done: (exitCode: numb
   addToken(program)
   addJoin(program, programs, done)
   addStatus(program, done)
+  addLogs(program, done)
   addConsole(program)
   addStop(program)
   addKill(program)

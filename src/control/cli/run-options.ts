@@ -30,6 +30,7 @@ import { readSecretFile } from '../config/option-files.ts'
 import { addStoredOptions, readStoredOptions, selectStoredOptions } from '../config/stored-options.ts'
 import { containsCluster } from '../data-dir/cluster-dir.ts'
 import type { Fields } from '../json.ts'
+import { parseLogDestination, parseLogRetention } from '../logs/options.ts'
 import { parseHost, resolveListen } from '../machines/address.ts'
 import { parseRetention, readBackupSchedule, readRestoreOptions, resolveDestination } from '../backups/options.ts'
 import { withConfigFile } from './config-file.ts'
@@ -237,10 +238,26 @@ export const withRunOptions = (command: Command): Command =>
     .addOption(
       checkedOption(
         '--log-format <text|json>',
-        'format of the agent logs',
+        'format of the agent logs and of --log-to',
         'ALLWRITE_LOG_FORMAT',
         parseLogFormat,
       ).default(defaults.logFormat),
+    )
+    .addOption(
+      checkedOption(
+        '--log-to <destination>',
+        "also send this machine's logs to stdout, syslog, or a syslog server at udp://HOST:PORT or tcp://HOST:PORT",
+        'ALLWRITE_LOG_TO',
+        parseLogDestination,
+      ),
+    )
+    .addOption(
+      checkedOption(
+        '--log-retain <size>',
+        'amount of each log to keep in rotated files (default: 16MiB)',
+        'ALLWRITE_LOG_RETAIN',
+        parseLogRetention,
+      ),
     )
     .addOption(
       new Option('--json', 'print each cluster event as a JSON object on standard output').env('ALLWRITE_JSON'),
@@ -298,6 +315,7 @@ export function readRunOptions(fields: Readonly<Record<string, unknown>>): UpOpt
     tlsKey: path('tlsKey'),
     logLevel: text('logLevel') ?? defaults.logLevel,
     logFormat: parseLogFormat(text('logFormat') ?? defaults.logFormat),
+    logTo: text('logTo') ?? undefined,
     endpoints: endpointsOf(fields['endpoint']),
     readerLag: number('readerLag'),
     readerStaleMs: number('readerStale'),

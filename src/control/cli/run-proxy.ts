@@ -44,6 +44,8 @@ export async function runProxy(fields: Readonly<Record<string, unknown>>): Promi
   }
   const { readerLag, readerStale, httpPort, threads } = fields
   const stop = signalled()
+  // Each login writes a line, and a closed pipe must not end the proxy.
+  process.stderr.on('error', () => undefined)
   const dir = resolve(String(fields['data']))
   const pooled = pooling(fields)
   await using proxy = await startProxy({

@@ -64,6 +64,8 @@ export interface UpOptions {
   readonly tlsKey: string | null
   readonly logLevel: string
   readonly logFormat: LogFormat
+  /** The destination that gets a copy of this machine's logs. */
+  readonly logTo?: string | undefined
   /** Custom endpoints, in addition to those that every cluster has. */
   readonly endpoints: readonly EndpointSpec[]
   /** The maximum lag of a node that a reader endpoint uses, in journal entries. If undefined, the default applies. */

@@ -22,6 +22,8 @@ const prerequisites: Readonly<Record<string, string | undefined>> = {
   'journal-retain': undefined,
   'journal-cap': undefined,
   'slot-wal': undefined,
+  'log-to': undefined,
+  'log-retain': undefined,
   'reader-lag': undefined,
   'reader-stale': undefined,
   pool: undefined,

@@ -22,7 +22,12 @@ const answerWithinMsMax = 180_000
  */
 const startWithinMsMax = 24 * 3_600_000
 /** `allwrite reload` must also finish if the supervisor hangs, and a registry change if the network is partitioned. */
-const shortWithinMsMax: Partial<Record<Command, number>> = { cancel: 5_000, reload: 10_000, registry: 25_000 }
+const shortWithinMsMax: Partial<Record<Command, number>> = {
+  cancel: 5_000,
+  reload: 10_000,
+  logs: 10_000,
+  registry: 25_000,
+}
 const long: ReadonlySet<Command> = new Set([
   'start',
   'add',

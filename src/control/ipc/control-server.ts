@@ -8,7 +8,9 @@
 import { AllwriteError } from '../../core/errors.ts'
 import { heartbeatMs } from '../../liveness/silence.ts'
 import { parseNodeName } from '../../core/ids.ts'
+import { parseAs } from '../../core/json-schema.ts'
 import type { Fields } from '../json.ts'
+import { logRequestSchema, type LogRequest, type Page } from '../logs/files.ts'
 import { serveLines, type LineClient, type LineError } from './line-server.ts'
 import type { SwapResult } from '../machines/registry-cache.ts'
 import type { Registry } from '../machines/registry.ts'
@@ -88,6 +90,8 @@ export interface ControlTarget {
   rotate(onProgress: ProgressCallback): Promise<void>
   /** Stores the keys of a rotation that another machine has begun. */
   receiveKeys(keys: unknown): Promise<void>
+  /** Returns the next page of each log of a machine. */
+  readLogs(machine: string, request: LogRequest): Promise<readonly Page[]>
   /** Returns the report that this machine sends to the other machines. */
   report(): MachineReport
 }
@@ -125,6 +129,7 @@ export const commands = [
   'revoke_proxy_token',
   'follow',
   'console',
+  'logs',
   'cancel',
   'reload',
   'rotate',
@@ -158,6 +163,9 @@ export interface ControlRequest {
   readonly address?: string
   /** For `proxy_token` and `revoke_proxy_token`. */
   readonly name?: string
+  /** For `logs`. */
+  readonly machine?: string
+  readonly logs?: LogRequest
   /** For `config`. */
   readonly config?: SettingsRequest
   /** For `region`. */
@@ -189,6 +197,8 @@ export type ControlResult =
       readonly link?: string
       /** For `config`: the reason why the machine cannot use the settings that it was asked to check. */
       readonly rejection?: string
+      /** For `logs`. */
+      readonly pages?: readonly Page[]
       /** For `registry`. */
       readonly swapped?: SwapResult
       /** For `upgrade`: true if the supervisor is about to be replaced. */
@@ -212,6 +222,10 @@ export const serveControl = (path: string, controlled: ControlTarget): Promise<A
       return { status: controlled.status(), token }
     }
     if (request['command'] === 'console') return { status: controlled.status(), link: controlled.createConsoleLink() }
+    if (request['command'] === 'logs') {
+      const logs = parseAs(logRequestSchema, request['logs'], 'invalid request for logs')
+      return { pages: await controlled.readLogs(String(request['machine']), logs), status: controlled.status() }
+    }
     if (request['command'] === 'registry') {
       // Only another supervisor of the cluster sends this request.
       const { base, next }: NonNullable<ControlRequest['swap']> = JSON.parse(JSON.stringify(request['swap']))
@@ -314,6 +328,7 @@ async function run(
     case 'config':
     case 'registry':
     case 'console':
+    case 'logs':
     case 'token':
     case 'follow':
     case undefined:

@@ -5,6 +5,7 @@
  * @module
  */
 import type { Command, ControlTarget, ProgressCallback } from '../ipc/control-server.ts'
+import { machineName } from './credentials.ts'
 import type { Machines } from './machines.ts'
 
 export const createCommandRouter = (
@@ -24,6 +25,12 @@ export const createCommandRouter = (
     removeNode: (id, onProgress) => at(id, 'remove', onProgress, () => own.removeNode(id, onProgress)),
     drainNode: (id, onProgress) => at(id, 'drain', onProgress, () => own.drainNode(id, onProgress)),
     undrainNode: (id) => at(id, 'undrain', silent, () => own.undrainNode(id)),
+    async readLogs(machine, logs) {
+      const other = machines.others.find(({ entry }) => machineName(entry.machine) === machine)
+      return other === undefined
+        ? own.readLogs(machine, logs)
+        : ((await other.request({ command: 'logs', machine, logs })).pages ?? [])
+    },
     cancelStatement: (key) =>
       Promise.any(
         machines.others

@@ -9,6 +9,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import { parseHba } from '../../wire/hba/rules.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { machineName } from '../machines/credentials.ts'
+import { requireKnownRules } from '../migrations/hba.ts'
 import { storedOf, validateHere, type SettingsHost } from './host.ts'
 import { readLocalText } from './local-files.ts'
 import { fileNames, revisionOf } from './messages.ts'
@@ -78,7 +79,7 @@ async function setValues(
 
 async function validate(host: SettingsHost, name: FileName, text: string): Promise<void> {
   requireStorableSize(name, text)
-  if (name === 'pg_hba.conf') return void parseHba(text, name)
+  if (name === 'pg_hba.conf') return requireKnownRules(parseHba(text, name), host.machines.version.current)
   await validateHere(host, text)
   const checks = host.machines.others.map(async (other): Promise<void> => {
     if (other.settings === undefined) return

@@ -12,7 +12,9 @@ import { join } from 'node:path'
 import * as v from 'valibot'
 import { replaceFileSync } from '../../wire/durable-file.ts'
 import { readTextFile } from '../../wire/text-file.ts'
+import { readClusterFile } from '../data-dir/cluster-dir.ts'
 import { readJsonAs, writeJson } from '../json.ts'
+import { defaultHbaOfVersion5, knowsAllRules } from '../migrations/hba.ts'
 import type { FileName, FileReport, StoredFile, UnstoredName } from './messages.ts'
 import { defaultTexts, hashOf } from './text.ts'
 
@@ -26,7 +28,10 @@ export const isInstalled = (dir: string, name: FileName, { id }: StoredFile): bo
 
 /** Reads this machine's file, or the default if there is none. @throws AllwriteError configuration */
 export const readLocalText = async (dir: string, name: FileName): Promise<string> =>
-  (await readTextFile(join(dir, name))) ?? defaultTexts[name]
+  (await readTextFile(join(dir, name))) ??
+  (name === 'pg_hba.conf' && !knowsAllRules(readClusterFile(dir)?.clusterVersion)
+    ? defaultHbaOfVersion5
+    : defaultTexts[name])
 
 /** White space does not count, and a missing file equals an empty one. */
 export async function observeUnstored(dir: string, name: UnstoredName): Promise<FileReport> {

@@ -5,14 +5,14 @@
  * @module
  */
 import { spawn } from 'node:child_process'
-import { closeSync, existsSync, openSync, readFileSync, renameSync, statSync } from 'node:fs'
+import { closeSync, existsSync, openSync, readFileSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError, assert } from '../../core/errors.ts'
 import {
   terminateProcess,
   findProcesses,
   isRunning,
-  logBytesMax,
+  rotateClosedLog,
   processCommand,
   processStart,
   signalProcess,
@@ -334,7 +334,7 @@ const argumentsOf = ({ program, configPath, socketPath, build }: ChildOptions): 
 function launch(options: ChildOptions): Running {
   const { logFile } = options
   // A running process rotates its own log. This covers one that keeps failing before it gets that far.
-  if ((statSync(logFile, { throwIfNoEntry: false })?.size ?? 0) > logBytesMax) renameSync(logFile, `${logFile}.1`)
+  rotateClosedLog(logFile)
   const log = openSync(logFile, 'a', 0o600)
   try {
     // Detached, so that Ctrl-C in the terminal reaches only the supervisor, which stops its processes in order.

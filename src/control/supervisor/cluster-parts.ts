@@ -8,6 +8,7 @@ import type { Child } from './child.ts'
 import type { ClusterDir } from '../data-dir/cluster-dir.ts'
 import type { Reporter } from '../events.ts'
 import type { JournalWatch } from './journal-watch.ts'
+import type { SupervisorLog } from '../logs/supervisor-log.ts'
 import type { Machines } from '../machines/machines.ts'
 import type { NodeReport } from './node-report.ts'
 import type { NodeSlot } from './node-slot.ts'
@@ -29,6 +30,7 @@ export interface LiveClusterParts {
   readonly proxyStatus: () => ProxyStatus | undefined
   readonly journalWatch: JournalWatch
   readonly report: Reporter
+  readonly logFile: SupervisorLog
   readonly lock: AsyncDisposable
   readonly runtime: string
   readonly programs: Programs

@@ -24,7 +24,7 @@ import { quorumWarnings } from '../machines/quorum.ts'
 import type { ClusterStatus, MachineStatus } from '../status.ts'
 import { backtrackOf, type MachineDetails, type NodeReport } from './node-report.ts'
 
-export interface ConsoleClusterParts extends Pick<Cluster, 'rules'> {
+export interface ConsoleClusterParts extends Pick<Cluster, 'rules' | 'auditLog'> {
   readonly cluster: ClusterDir
   readonly options: UpOptions
   readonly runtime: string
@@ -46,6 +46,7 @@ export function createConsoleCluster(parts: ConsoleClusterParts): Cluster {
       return (await journal.tail(signal)).last
     },
     rules,
+    auditLog: parts.auditLog,
     agent: { user: superuser, secrets: () => cluster.secrets },
     // Read the file again, because an operator who changes the password writes the new one there.
     owner: () => ({ user: appUser, password: (readSecrets(cluster.dir) ?? cluster.secrets).appPassword }),

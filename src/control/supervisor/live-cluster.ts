@@ -18,6 +18,8 @@ import { deliverCancel } from '../ipc/cancels.ts'
 import { serveControl, type ControlTarget } from '../ipc/control-server.ts'
 import { deriveHttpToken } from '../http/http-access.ts'
 import { publishHttpToken } from '../http/token-file.ts'
+import { readLogPages } from '../logs/files.ts'
+import { LogForwarder } from '../logs/forward.ts'
 import { createCommandRouter } from '../machines/command-routing.ts'
 import { machineName } from '../machines/credentials.ts'
 import type { NodeSlot } from './node-slot.ts'
@@ -79,6 +81,7 @@ class ClusterServices {
   readonly #proxies: RemoteProxies
   readonly #timer: NodeJS.Timeout
   readonly #controls: AsyncDisposable[] = []
+  readonly #forwarder: LogForwarder | undefined
   #api: ClusterApi | undefined
   #webConsole: ConsoleServer | undefined
   #hba: HbaSource | undefined
@@ -119,6 +122,16 @@ class ClusterServices {
       reloadRules: async () => this.#hba?.reload(),
       log,
     })
+    const { logTo: destination, logFormat: format } = parts.options
+    const machine = (): string => this.#machineName
+    this.#forwarder =
+      destination === undefined
+        ? undefined
+        : new LogForwarder({ dir: parts.cluster.dir, machine, destination, format, log })
+  }
+
+  get #machineName(): string {
+    return machineName(this.#parts.cluster.file.machine ?? 1)
   }
 
   #createSupervisor(): LiveCluster {
@@ -151,6 +164,10 @@ class ClusterServices {
       swapRegistry: (base, next) => machines.swapRegistry(base, next),
       setPaused: (wanted) => this.#setPaused(wanted),
       createConsoleLink: () => this.#createConsoleLink(),
+      readLogs: async (machine, request) => {
+        if (machine !== this.#machineName) throw new AllwriteError('configuration', `there is no machine ${machine}`)
+        return readLogPages(this.#parts.cluster.dir, request)
+      },
       serveControl: async (sockets) => {
         const cancelStatement = (key: unknown) =>
           Promise.any([this.#commands.cancelStatement(key), this.#proxies.cancel(key)])
@@ -165,9 +182,9 @@ class ClusterServices {
   }
 
   #reportsWithStopState(): Pick<ControlTarget, 'status' | 'report' | 'waitToStop'> {
-    const { cluster, machines, report } = this.#parts
+    const { machines, report } = this.#parts
     const coordinator = new StopCoordinator({
-      status: () => ({ ...this.#reports.status(), machine: machineName(cluster.file.machine ?? 1) }),
+      status: () => ({ ...this.#reports.status(), machine: this.#machineName }),
       askOthers: () =>
         machines.others
           .filter(({ isLive }) => isLive)
@@ -279,7 +296,17 @@ class ClusterServices {
     const tls = await openTls(this.#parts)
     const rules = () => this.#hba?.rules() ?? []
     this.#webConsole = createConsoleServer({
-      cluster: createConsoleCluster({ cluster, options, runtime, machines, commands, nodes, details, rules }),
+      cluster: createConsoleCluster({
+        cluster,
+        options,
+        runtime,
+        machines,
+        commands,
+        nodes,
+        details,
+        rules,
+        auditLog: this.#parts.logFile.write,
+      }),
       requiresTls: tls !== undefined,
     })
     this.#api = await serveClusterApi({
@@ -328,6 +355,8 @@ class ClusterServices {
     for (const control of this.#controls) await control[Symbol.asyncDispose]()
     this.#webConsole?.[Symbol.dispose]()
     await this.#api?.[Symbol.asyncDispose]()
+    await this.#parts.logFile.flush()
+    await this.#forwarder?.[Symbol.asyncDispose]()
   }
 }
 

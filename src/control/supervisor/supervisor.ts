@@ -34,6 +34,8 @@ import type { Reporter } from '../events.ts'
 import { helperProcess, type HelperName } from './helper-process.ts'
 import type { ChildMessage } from '../ipc/messages.ts'
 import { createJournalWatch } from './journal-watch.ts'
+import { SupervisorLog } from '../logs/supervisor-log.ts'
+import type { LiveClusterParts } from './cluster-parts.ts'
 import { createLiveCluster, type LiveCluster, type Supervisor } from './live-cluster.ts'
 import { lockCluster } from '../data-dir/lock.ts'
 import { openMachines, type Machines } from '../machines/machines.ts'
@@ -74,10 +76,16 @@ export async function startSupervisor(
 ): Promise<Supervisor> {
   const dir = await checkFiles(options)
   const lock = await lockCluster(dir)
+  const logFile = new SupervisorLog(dir)
+  const reportAndLog: Reporter = (event) => {
+    logFile.event(event)
+    report(event)
+  }
   try {
     // The copy fixes the build ID, which would otherwise change when another release is installed in the same place.
-    return await startLocked(dir, lock, options, { ...programs }, report, signal)
+    return await startLocked(dir, lock, options, { ...programs }, { report: reportAndLog, logFile }, signal)
   } catch (thrown) {
+    await logFile.flush()
     await lock[Symbol.asyncDispose]()
     throw thrown
   }
@@ -107,7 +115,7 @@ async function startLocked(
   lock: AsyncDisposable,
   requested: UpOptions,
   programs: Programs,
-  report: Reporter,
+  { report, logFile }: Pick<LiveClusterParts, 'report' | 'logFile'>,
   signal: AbortSignal | undefined,
 ): Promise<Supervisor> {
   const left = findRunningProcesses(dir)
@@ -308,6 +316,7 @@ async function startLocked(
     proxyStatus: () => proxyStatus,
     journalWatch,
     report,
+    logFile,
     lock,
     programs,
     rollingRestart,

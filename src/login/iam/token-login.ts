@@ -14,7 +14,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import { quoteString } from '../../core/quote.ts'
 import { authenticationCleartextPassword, authenticationOk } from '../../wire/pgwire/login-messages.ts'
 import type { ScramKeys } from '../../wire/pgwire/scram.ts'
-import type { RoleRecord } from '../authenticate.ts'
+import { readPassword, requireLogin, type RoleRecord } from '../authenticate.ts'
 import type { Channel } from '../login-channel.ts'
 import type { NodeAddress } from '../node-login.ts'
 import { NodeSession } from '../node-session.ts'
@@ -24,8 +24,6 @@ import { verifyToken, type SigningKey } from './verify-token.ts'
 
 export const iamRole = 'rds_iam'
 
-/** A token of temporary credentials contains their session token, which takes a few kB. */
-const tokenBytesMax = 16 * 1024
 /** Sealing a verifier is DDL, so it can conflict with other DDL, including a first login on another node. */
 const sealAttemptsMax = 10
 const sealRetryMs = 100
@@ -88,7 +86,8 @@ export class TokenLogin {
       throw new AllwriteError('protocol', `PAM authentication failed for user "${user}"`, { sqlState: '28P01' })
     }
     channel.socket.write(authenticationCleartextPassword())
-    const token = (await readPassword(channel)) ?? reject('the token is too long')
+    // A token that was read from a file or a command often ends with a newline.
+    const token = (await readPassword(channel))?.trim() ?? reject('the token is too long')
     const principal = await verifyToken(token, user, {
       resourceId: clusterResourceId(keys.sealKey),
       config: config(),
@@ -104,8 +103,7 @@ export class TokenLogin {
     if (role === undefined) return reject(`the role is not a member of ${iamRole}`)
     if (wrongCertificate) reject('the client certificate is for another role')
     if (role.expired) reject('the VALID UNTIL time of the role has passed')
-    if (!role.canLogin)
-      throw new AllwriteError('protocol', `role "${user}" is not permitted to log in`, { sqlState: '28000' })
+    requireLogin(user, role)
     const unsealed =
       unsealVerifier(keys.sealKey, role.verifier) ??
       unsealVerifier(keys.sealKey, await this.#sealOnce(user, role.verifier)) ??
@@ -162,15 +160,4 @@ export class TokenLogin {
       await delay(sealRetryMs)
     }
   }
-}
-
-/** Reads a PasswordMessage. Returns undefined if it is too long. */
-async function readPassword({ reader }: Channel): Promise<string | undefined> {
-  const type = (await reader.read(1))[0]
-  if (type !== 0x70) throw new AllwriteError('protocol', `expected password response, got message type ${type}`)
-  const length = (await reader.read(4)).readUInt32BE(0) - 4
-  if (length < 1) throw new AllwriteError('protocol', 'invalid message length')
-  if (length > tokenBytesMax) return undefined
-  // A token that was read from a file or a command often ends with a newline.
-  return (await reader.read(length)).toString('utf8', 0, length - 1).trim()
 }

@@ -54,6 +54,7 @@ export interface ThreadOptions {
   readonly agentSecret: string
   readonly tls: TlsFiles | undefined
   readonly hbaFile: string
+  readonly serverLogFile: string
   readonly socketPath: string
   readonly pidOffset: number
   /** The memory of the NodeNumbers. */
@@ -96,6 +97,7 @@ export interface NodeService
   isDrained(): boolean
   secrets(): ClusterSecrets
   awsConfig(): AwsConfig | undefined
+  clusterVersion(): number
   readonly queryRoles: Query
   readonly queryTickets: Query
   enterDatabase(name: string): Promise<boolean>

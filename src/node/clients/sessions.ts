@@ -53,6 +53,7 @@ export interface SessionsOptions {
   readonly dataDir: string
   /** Returns the current contents of aws.json, or undefined if the cluster has none. */
   readonly awsConfig: () => AwsConfig | undefined
+  readonly clusterVersion: () => number
   readonly log: NodeLog
   /** Handles a cancel request for a session on another node. */
   readonly cancelElsewhere: (pid: number, secret: Buffer) => Promise<void>
@@ -130,7 +131,8 @@ const openRouting = async (options: SessionsOptions, roles: Query) => {
 }
 
 /** Returns the calls of the NodeService that only pass on to another part of the node. */
-const delegationsOf = ({ running, dataDir, secrets, awsConfig }: SessionsOptions, connections: Connections) => {
+const delegationsOf = (options: SessionsOptions, connections: Connections) => {
+  const { running, dataDir, secrets, awsConfig, clusterVersion } = options
   const { nodeApi, databases, inspector, slots } = running
   return {
     whenApplied: nodeApi.whenApplied,
@@ -145,6 +147,7 @@ const delegationsOf = ({ running, dataDir, secrets, awsConfig }: SessionsOptions
     isServing: () => nodeApi.serving,
     secrets,
     awsConfig,
+    clusterVersion,
     enterDatabase: async (name) => (await databases.enter(name)) !== undefined,
     isReadOnly: (user, database) => databases.defaults.isReadOnly(user, database),
     databaseResult: databases.result,
@@ -162,11 +165,24 @@ const delegationsOf = ({ running, dataDir, secrets, awsConfig }: SessionsOptions
 const program = { start: startSessionThread, module: entryPointPath('session-thread') }
 
 const threadOptionsOf = (options: SessionsOptions): ThreadOptions => {
-  const { node, host, port, database, sessionsMax, agentSecret, tls, hbaFile } = options
+  const { node, host, port, database, sessionsMax, agentSecret, tls, hbaFile, serverLogFile } = options
   const { server, pids, numbers } = options.running
   const pidOffset = pids.offset
   const [socketPath, memory] = [server.socketPath, numbers.memory]
-  return { node, host, port, database, sessionsMax, agentSecret, tls, hbaFile, pidOffset, socketPath, memory }
+  return {
+    node,
+    host,
+    port,
+    database,
+    sessionsMax,
+    agentSecret,
+    tls,
+    hbaFile,
+    serverLogFile,
+    pidOffset,
+    socketPath,
+    memory,
+  }
 }
 
 const countsOf = ({ databases }: RunningNode): Sessions['counts'] =>

@@ -157,6 +157,9 @@ const settingsOf = (options: ServerOptions, workers: number): Record<string, str
   // The apply worker detects a dead publisher through its socket. This timeout would depend on a clock that may jump.
   wal_receiver_timeout: '0',
   password_encryption: 'scram-sha-256',
+  // Backends do not correspond to clients. The endpoints log those instead (login/audit.ts).
+  log_connections: '',
+  log_disconnections: 'off',
 })
 
 const parameters = {

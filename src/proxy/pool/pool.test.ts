@@ -555,7 +555,7 @@ test('an idle client is disconnected, but not in a transaction or while it waits
   await using fakes = await fakeCluster(1)
   const logged: object[] = []
   const log = {
-    info: (fields: object) => void logged.push(fields),
+    info: (fields: object) => void ('endpoint' in fields || logged.push(fields)),
     warn: (_: object, message: string) => fail(message),
   }
   await using pool = await poolOf(fakes, { nodeConnectionsMax: 1, IdleClientTimeout: 0.2 }, { sweepMs: 10, log })

@@ -8,6 +8,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { samplePool, type PoolActivity } from './activity.ts'
 import type { AwsConfig } from '../../aws/config.ts'
 import { AllwriteError, assert, InvariantError } from '../../core/errors.ts'
+import { LoginAudit } from '../../login/audit.ts'
 import { roleOf, type RoleRecord } from '../../login/authenticate.ts'
 import { ClosedError } from '../../login/byte-reader.ts'
 import { closeChannel, openChannel, readOpening, type Channel } from '../../login/login-channel.ts'
@@ -79,6 +80,8 @@ import { AdmissionControl, type AdmissionCounts } from './admission/control.ts'
 import { LockRecovery } from './replay/lock-recovery.ts'
 
 export interface PoolOptions extends PoolConfig {
+  /** The endpoint's name in the log. */
+  readonly name?: string
   /** The endpoint's address, which the admin console shows. */
   readonly host: string
   readonly port: number
@@ -442,14 +445,24 @@ class ThreadPool implements Pool {
     accepted.on('error', () => undefined)
     this.#preAuthLimit.enter(accepted)
     const channel = openChannel(accepted)
-    const timer = setTimeout(() => accepted.destroy(), loginMsMax)
+    const { log, name = 'cluster' } = this.#options
+    const audit = new LoginAudit((...entry) => log.info(...entry), name, accepted.remoteAddress, accepted.remotePort)
+    let isNamed = false
+    const timer = setTimeout(() => {
+      if (isNamed) audit.failed(new AllwriteError('cancelled', 'canceling authentication due to timeout'))
+      accepted.destroy()
+    }, loginMsMax)
     try {
       const opening = await readOpening(channel, this.#options.tls)
       if (opening.kind === 'cancel') await this.#cancel(opening)
-      if (opening.kind === 'startup' && !channel.binding) await this.#login(accepted, channel, opening)
-      else closeChannel(channel)
+      if (opening.kind !== 'startup' || channel.binding) return closeChannel(channel)
+      isNamed = true
+      audit.named(opening, channel.secure)
+      await this.#login(accepted, channel, opening, audit)
+      audit.acceptedUntilClose(accepted)
     } catch (thrown) {
       if (thrown instanceof InvariantError) throw thrown
+      audit.failed(thrown instanceof NoNodeError ? new AllwriteError('unavailable', thrown.message) : thrown)
       if (thrown instanceof ClosedError) closeChannel(channel)
       else if (thrown instanceof NoNodeError) closeChannel(channel, thrown.refusal)
       else closeChannel(channel, errorFrame(AllwriteError.from(thrown), 'FATAL'))
@@ -464,7 +477,7 @@ class ThreadPool implements Pool {
     if (!found.includes(true)) await this.#options.forwardCancel?.(pid, secret)
   }
 
-  async #login(accepted: Socket, channel: Channel, startup: StartupMessage): Promise<void> {
+  async #login(accepted: Socket, channel: Channel, startup: StartupMessage, audit: LoginAudit): Promise<void> {
     if (startup.negotiate) channel.socket.write(negotiateProtocolVersion(startup.minor, startup.unknownOptions))
     if (this.#shared.get('clients') >= (this.#options.clientsMax ?? clientsMaxDefault))
       throw new AllwriteError('unavailable', 'sorry, too many clients already', { sqlState: '53300' })
@@ -482,7 +495,14 @@ class ThreadPool implements Pool {
       lookupRole: async () =>
         roleOf(([record] = await this.#siblings.call('first', 'lookup', loginRecordSql(startup)))[0]),
     }
-    const { keys, role } = await identifyClient(channel, startup, accepted.remoteAddress ?? '', false, admission)
+    const { keys, role, ...proof } = await identifyClient(
+      channel,
+      startup,
+      accepted.remoteAddress ?? '',
+      false,
+      admission,
+    )
+    audit.authenticated(proof)
     if (startup.database === adminName) {
       this.#openConsole(channel, startup, role)
       return

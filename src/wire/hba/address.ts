@@ -23,14 +23,14 @@ const bad = (message: string, hint?: string): AllwriteError => new AllwriteError
 export const plainAddress = (address: string): string => /^::ffff:(\d+\.\d+\.\d+\.\d+)$/i.exec(address)?.[1] ?? address
 
 /**
- * Parses an address field into a test for client addresses.
+ * Parses an address field into a test for client addresses, and the host name that the client must have.
  * @param mask the next field, used if the rule gives address and netmask as two fields
  * @throws AllwriteError configuration
  */
 export const parseAddress = (
   { text, quoted }: Token,
   mask: string | undefined,
-): { readonly test: AddressTest; readonly usedMask: boolean } => {
+): { readonly test: AddressTest; readonly hostName?: string; readonly usedMask: boolean } => {
   if (!quoted && text === 'all') return { test: () => true, usedMask: false }
   if (!quoted && text === 'samehost')
     return {
@@ -48,11 +48,12 @@ export const parseAddress = (
     return { test, usedMask: false }
   }
   const family = isIP(text)
-  if (family === 0)
-    throw bad(
-      `host name "${text}" is not supported`,
-      'Host names are not resolved. Specify an address range, such as 10.1.0.0/16.',
-    )
+  if (family === 0) {
+    // PostgreSQL would accept a mistyped address as a name that never matches.
+    if (!/^\.?[\w-]+(?:\.[\w-]+)*$/.test(text) || /^[\d.]+$/.test(text))
+      throw bad(`invalid IP address or host name "${text}"`)
+    return { test: () => true, hostName: text.toLowerCase(), usedMask: false }
+  }
   if (mask === undefined) throw bad('end-of-line before netmask specification')
   if (isIP(mask) !== family)
     throw bad(isIP(mask) === 0 ? `invalid IP mask "${mask}"` : 'IP address and mask do not match')

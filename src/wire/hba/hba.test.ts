@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { ruleFor } from './match.ts'
+import { hasExternalRule, needsHostName, ruleFor } from './match.ts'
 import type { HbaConnection } from './match.ts'
 import { defaultRules, parseHba } from './rules.ts'
 import { hbaLines } from './tokens.ts'
@@ -82,11 +82,52 @@ host all all samehost scram-sha-256`
     decides('host replication all all scram-sha-256', from({ database: 'replication' })),
     'no pg_hba.conf entry',
   )
-  assert.equal(ruleFor(defaultRules(), from()).method, 'scram-sha-256')
+  assert.equal(ruleFor(defaultRules(), from()).method, 'md5')
   assert.throws(() => ruleFor(parseHba('host all all all reject', 'x'), from()), {
     sqlState: '28000',
     message: 'pg_hba.conf rejects connection for host "10.1.2.3", user "ann", database "shop", no encryption',
   })
+})
+
+test('a host name matches in any case, or as a suffix, and is needed only if it decides', () => {
+  const file = 'host all bob all reject\nhost all all App.example.com md5\nhost all all .example.org md5'
+  assert.equal(decides(file, from({ hostName: 'app.EXAMPLE.com' })), 2)
+  assert.equal(decides(file, from({ hostName: 'a.b.example.org' })), 3)
+  for (const hostName of [undefined, 'example.org', 'notexample.org', 'x.app.example.com'])
+    assert.equal(decides(file, from({ hostName })), 'no pg_hba.conf entry')
+  const rules = parseHba(file, 'x')
+  assert.deepEqual([needsHostName(rules, from()), needsHostName(rules, from({ user: 'bob' }))], [true, false])
+})
+
+test('LDAP options are read from a URL or singly, with PostgreSQL’s defaults', () => {
+  const optionsOf = (text: string) => parseHba(`host all all all ldap ${text}`, 'x')[0]?.ldap
+  const search = { kind: 'search', baseDn: 'dc=a b', bindDn: '', bindPassword: '' }
+  assert.deepEqual(optionsOf('ldapserver="one two" ldaptls=1 ldapbasedn="dc=a b"'), {
+    urls: ['ldap://one:389', 'ldap://two:389'],
+    startTls: true,
+    mode: { ...search, scope: 'sub', filter: '(uid=$username)' },
+  })
+  assert.deepEqual(optionsOf('ldapurl=ldaps://[::1]/dc=a%20b?cn'), {
+    urls: ['ldaps://[::1]:636'],
+    startTls: false,
+    mode: { ...search, scope: 'base', filter: '(cn=$username)' },
+  })
+  assert.deepEqual(optionsOf('ldapurl=ldap://x:1389 ldapsuffix=@corp')?.mode, {
+    kind: 'simple',
+    prefix: '',
+    suffix: '@corp',
+  })
+})
+
+test('only the roles that a cert or ldap rule names can log in without their password', () => {
+  const rules = parseHba(
+    'hostssl shop ann ::1/128 cert\nhost all +staff all ldap ldapserver=x ldapprefix=uid=\nhost all all all md5',
+    'x',
+  )
+  assert.deepEqual(
+    [hasExternalRule(rules, 'ann', []), hasExternalRule(rules, 'bob', ['staff']), hasExternalRule(rules, 'bob', [])],
+    [true, true, false],
+  )
 })
 
 test('every invalid or unsupported line is reported with its reason', () => {
@@ -99,14 +140,27 @@ test('every invalid or unsupported line is reported with its reason', () => {
     ['host all all 10.0.0.1 reject', /invalid IP mask "reject"/],
     ['host all all 10.0.0.0 255.0.255.0 reject', /has gaps/],
     ['host all all 10.0.0.0 ffff:: reject', /do not match/],
-    ['host all all example.com reject', /host name "example.com" is not supported/],
-    ['host all all .example.com reject', /host name/],
+    ['host all all 10.0.0.256 reject', /invalid IP address or host name "10.0.0.256"/],
+    ['host all all *.example.com reject', /invalid IP address or host name/],
+    ['host all all example.com/24 reject', /invalid CIDR mask/],
     ['host all /^a all reject', /regular expression "\/\^a"/],
     ['host @file all all reject', /included file "@file"/],
     ['include other.conf', /"include" is not supported/],
     ['hostgssenc all all all reject', /GSSAPI/],
     ['host all all all trust', /"trust" is not supported/],
-    ['host all all all cert', /"cert" is not supported/],
+    ['host all all all cert', /only supported on hostssl/],
+    ['hostssl all all all cert clientcert=verify-ca', /only accepts "verify-full"/],
+    ['hostssl all all all cert map=m', /user name maps are not supported/],
+    ['host all all all md5 ldapserver=x', /"ldapserver" is only valid for authentication methods ldap/],
+    ['host all all all ldap ldapprefix=uid=', /requires argument "ldapserver"/],
+    ['host all all all ldap ldapserver=x', /requires argument "ldapbasedn", "ldapprefix", or "ldapsuffix"/],
+    ['host all all all ldap ldapserver=x ldapprefix=uid= ldapbasedn=dc=x', /cannot mix options/],
+    ['host all all all ldap ldapurl=ldap://x/dc=x?uid ldapsearchfilter=(a=b)', /cannot use ldapsearchattribute/],
+    ['host all all all ldap ldapurl=x', /could not parse LDAP URL "x"/],
+    ['host all all all ldap ldapurl=http://x/dc=x', /invalid ldapscheme value: "http"/],
+    ['host all all all ldap ldapserver=x ldapport=0 ldapprefix=uid=', /invalid LDAP port number: "0"/],
+    ['host all all all ldap ldapserver=ldap://x ldapprefix=uid=', /invalid LDAP server name/],
+    ['host all all all ldap ldapbindpasswd=top secret', /format: \(after ldapbindpasswd\)$/],
     ['host all all all scram', /invalid authentication method "scram"/],
     ['host all all all scram-sha-256 clientcert=verify-ca', /only be configured for "hostssl"/],
     ['hostssl all all all scram-sha-256 clientcert=1', /invalid value for clientcert: "1"/],

@@ -3,7 +3,7 @@
  * rule that matches a connection applies. If none matches, the connection is rejected.
  *
  * The parser rejects, with an explanation, the features that Allwrite cannot interpret as PostgreSQL does: included
- * files, host names, regular expressions, and methods other than `scram-sha-256` and `reject`. It accepts `local`
+ * files, regular expressions, user name maps, and the methods that {@link HbaMethod} lacks. It accepts `local`
  * lines, but they never match, because clients cannot connect over a Unix socket.
  *
  * If any line is invalid, {@link parseHba} reports all invalid lines and returns no rules.
@@ -13,10 +13,14 @@
 import { AllwriteError } from '../../core/errors.ts'
 import { parseAddress } from './address.ts'
 import type { AddressTest } from './address.ts'
+import { ldapOptionNames, parseLdapOptions, type LdapOptions } from './ldap-options.ts'
 import { hbaLines } from './tokens.ts'
 import type { Field, HbaLine, Token } from './tokens.ts'
 
-export type HbaMethod = 'scram-sha-256' | 'reject'
+const methods = ['scram-sha-256', 'md5', 'cert', 'ldap', 'reject'] as const
+
+/** As in PostgreSQL, `md5` uses SCRAM for a role that has a SCRAM verifier. */
+export type HbaMethod = (typeof methods)[number]
 
 /**
  * `verify-ca` requires a certificate signed by the configured CA. `verify-full` also requires its common name to be the
@@ -31,11 +35,15 @@ export interface HbaRule {
   readonly databases: Field
   readonly users: Field
   readonly address: AddressTest
+  /** The host name or suffix that the client must have, in lower case. */
+  readonly hostName: string | undefined
   readonly method: HbaMethod
   readonly clientCert: ClientCert
+  /** Set if the method is `ldap`. */
+  readonly ldap: LdapOptions | undefined
 }
 
-export const defaultHbaText = 'host all all all scram-sha-256\n'
+export const defaultHbaText = 'host all all all md5\n'
 
 /** Returns the rules that apply if there is no pg_hba.conf. */
 export const defaultRules = (): readonly HbaRule[] => parseHba(defaultHbaText, 'default')
@@ -90,18 +98,23 @@ const parseLine = ({ line, fields }: HbaLine): HbaRule | undefined => {
     return undefined
   }
   const address = single(fields[3], 'IP address')
-  const { test, usedMask } = parseAddress(fields[3]?.[0] ?? { text: address, quoted: false }, maskOf(fields[4]))
+  const { test, hostName, usedMask } = parseAddress(
+    fields[3]?.[0] ?? { text: address, quoted: false },
+    maskOf(fields[4]),
+  )
   const rest = fields.slice(usedMask ? 5 : 4)
   const method = parseMethod(single(rest[0], 'authentication method'))
-  const clientCert = parseOptions(rest.slice(1).flat(), method, connection)
+  if (method === 'cert' && connection !== 'hostssl')
+    throw bad('cert authentication is only supported on hostssl connections')
   return {
     line,
     connection: isHost ? connection : 'host',
     databases,
     users,
     address: test,
+    hostName,
     method,
-    clientCert,
+    ...parseOptions(rest.slice(1).flat(), method, connection),
   }
 }
 
@@ -121,37 +134,49 @@ const checkedNames = (field: Field | undefined, what: string): Field => {
   return field
 }
 
-const parseMethod = (method: string): HbaMethod => {
-  if (method === 'scram-sha-256' || method === 'reject') return method
-  const known = /^(trust|password|md5|gss|sspi|ident|peer|pam|bsd|ldap|radius|cert|oauth)$/.test(method)
-  if (!known) throw bad(`invalid authentication method "${method}"`)
-  // The agent logs in to its server with keys that only a SCRAM exchange reveals (ADR 33).
-  throw bad(
-    `authentication method "${method}" is not supported`,
-    method === 'cert'
-      ? 'Use "scram-sha-256 clientcert=verify-full" to require both a certificate and a password.'
-      : 'Use scram-sha-256 or reject.',
-  )
+const parseMethod = (text: string): HbaMethod => {
+  const method = methods.find((one) => one === text)
+  if (method !== undefined) return method
+  const known = /^(trust|password|gss|sspi|ident|peer|pam|bsd|radius|oauth)$/.test(text)
+  if (!known) throw bad(`invalid authentication method "${text}"`)
+  throw bad(`authentication method "${text}" is not supported`, `Use one of ${methods.join(', ')}.`)
 }
 
-const parseOptions = (options: readonly Token[], method: HbaMethod, connection: string): ClientCert => {
-  let clientCert: ClientCert = 'no'
+const parseOptions = (
+  options: readonly Token[],
+  method: HbaMethod,
+  connection: string,
+): Pick<HbaRule, 'clientCert' | 'ldap'> => {
+  let clientCert: ClientCert = method === 'cert' ? 'verify-full' : 'no'
+  const ldap: [name: string, value: string][] = []
   for (const { text } of options) {
     const at = text.indexOf('=')
-    if (at < 0) throw bad(`authentication option not in name=value format: ${text}`)
+    // The text may be the second half of a password that lacks quotes.
+    const shown = ldap.at(-1)?.[0] === 'ldapbindpasswd' ? '(after ldapbindpasswd)' : undefined
+    if (at < 0) throw bad(`authentication option not in name=value format: ${shown ?? text}`)
     const [name, value] = [text.slice(0, at), text.slice(at + 1)]
     if (name === 'clientcert') {
       if (connection !== 'hostssl') throw bad('clientcert can only be configured for "hostssl" rows')
       if (value !== 'verify-ca' && value !== 'verify-full') throw bad(`invalid value for clientcert: "${value}"`)
+      if (method === 'cert' && value === 'verify-ca')
+        throw bad('clientcert only accepts "verify-full" when using "cert" authentication')
       clientCert = value
     } else if (name === 'clientname') {
       if (connection !== 'hostssl') throw bad('clientname can only be configured for "hostssl" rows')
       if (value !== 'CN') throw bad(`clientname=${value} is not supported`, 'Use CN.')
     } else if (name === 'map') {
+      if (method === 'cert')
+        throw bad('user name maps are not supported', "Make the role's name the common name of its certificate.")
       throw bad(
         'authentication option "map" is only valid for authentication methods ident, peer, gssapi, sspi, cert, and oauth',
       )
-    } else throw bad(`unrecognized authentication option name: "${name}"`)
+    } else if (ldapOptionNames.has(name)) {
+      if (method !== 'ldap') throw bad(`authentication option "${name}" is only valid for authentication methods ldap`)
+      ldap.push([name, value])
+    } else throw bad(`unrecognized authentication option name: ${shown ?? `"${name}"`}`)
   }
-  return method === 'reject' ? 'no' : clientCert
+  return {
+    clientCert: method === 'reject' ? 'no' : clientCert,
+    ldap: method === 'ldap' ? parseLdapOptions(ldap) : undefined,
+  }
 }

@@ -30,10 +30,11 @@ const terminated = (text: string, encoding: BufferEncoding): Buffer => {
 }
 
 /** Codes of the Authentication messages that are used here. */
-export const AuthCode = { ok: 0, cleartextPassword: 3, sasl: 10, saslContinue: 11, saslFinal: 12 } as const
+export const AuthCode = { ok: 0, cleartextPassword: 3, md5: 5, sasl: 10, saslContinue: 11, saslFinal: 12 } as const
 
 export const authenticationOk = (): Buffer => typed('R', int32(AuthCode.ok))
 export const authenticationCleartextPassword = (): Buffer => typed('R', int32(AuthCode.cleartextPassword))
+export const authenticationMd5Password = (salt: Buffer): Buffer => typed('R', int32(AuthCode.md5), salt)
 /** Builds AuthenticationSASL, which lists the offered mechanisms in order of preference. */
 export const authenticationSasl = (mechanisms: readonly string[]): Buffer =>
   typed('R', int32(AuthCode.sasl), ...mechanisms.map(cString), Buffer.of(0))
@@ -70,6 +71,7 @@ export const cancelRequest = (pid: number, secret: Buffer): Buffer =>
   untyped(int32(cancelRequestCode), int32(pid), secret)
 export const saslInitialResponse = (mechanism: string, data: Buffer): Buffer =>
   typed('p', cString(mechanism), int32(data.length), data)
+export const passwordMessage = (text: string): Buffer => typed('p', cString(text))
 export const saslResponse = (data: Buffer): Buffer => typed('p', data)
 
 /**

@@ -3,6 +3,7 @@ import { test } from 'node:test'
 import { AllwriteError } from '../../../core/errors.ts'
 import type { Peer } from '../../../login/identify.ts'
 import { failuresFree } from '../../../login/throttle.ts'
+import { md5HashOf } from '../../../wire/pgwire/md5.ts'
 import { parseHba } from '../../../wire/hba/rules.ts'
 import { verifierOfPassword } from '../../../wire/pgwire/scram-client.ts'
 import { statusOf } from '../http/errors.ts'
@@ -29,8 +30,12 @@ function setUp(hba = 'host all all all scram-sha-256') {
     Object.entries({ boss: superuser, allwrite: superuser, watcher: { ...plain, isMonitor: true }, plain }),
   )
   const world = { roles, nowMs: 0, hba, isAvailable: true }
+  const logged: [message: string, fields: object][] = []
   const authenticator = new Authenticator({
-    ...clusterOf({ rules: () => parseHba(world.hba, 'test') }),
+    ...clusterOf({
+      rules: () => parseHba(world.hba, 'test'),
+      auditLog: (fields, message) => void logged.push([message, fields]),
+    }),
     lookupRole: (name) =>
       world.isAvailable
         ? Promise.resolve(roles.get(name))
@@ -44,7 +49,7 @@ function setUp(hba = 'host all all all scram-sha-256') {
     Promise.all(
       (['status', 'read', 'admin'] as const).map((level) => outcomeOf(authenticator.authorize(secret, peer, level))),
     )
-  return { world, authenticator, login, statusesOf }
+  return { world, authenticator, login, statusesOf, logged }
 }
 
 const outcomeOf = (work: Promise<unknown>): Promise<number> => work.then(() => 200, statusOf)
@@ -137,14 +142,58 @@ test('if no node can check a role, its session keeps only the overview', async (
   equal(await outcomeOf(login('boss')), 503)
 })
 
+test('logins, failed logins, logouts and expired sessions are logged with the address', async () => {
+  const { world, authenticator, login, logged } = setUp()
+  await rejects(login('boss', 'wrong'))
+  await rejects(login('plain'))
+  authenticator.logout(await login('boss'))
+  authenticator.loginByLink(authenticator.createLinkToken(), local)
+  world.nowMs = sessionLifetimeMs
+  authenticator.dropExpired()
+  deepEqual(
+    logged.map(([message, fields]) => [
+      message,
+      ...['host', 'user', 'method', 'sqlState'].map((name) => Reflect.get(fields, name)),
+    ]),
+    [
+      ['connection rejected', local.address, 'boss', undefined, '28P01'],
+      ['connection rejected', local.address, 'plain', 'scram-sha-256', '28000'],
+      ['connection authorized', local.address, 'boss', 'scram-sha-256', undefined],
+      ['disconnection', local.address, 'boss', 'scram-sha-256', undefined],
+      ['connection authorized', local.address, undefined, 'link', undefined],
+      ['disconnection', local.address, undefined, 'link', undefined],
+    ],
+  )
+})
+
+test('a session reaches only the databases whose method it has passed', async () => {
+  const { world, authenticator, login } = setUp(
+    'hostssl postgres boss all cert\nhost strict all all scram-sha-256\nhost staff all all ldap ldapserver=x ldapprefix=uid=\nhost all all all md5',
+  )
+  world.roles.set('old', { ...superuser, verifier: md5HashOf('right', 'old') })
+  const certified: Peer = { ...local, secure: true, clientCertificate: { state: 'verified', commonName: 'boss' } }
+  const reachedBy = async (user: string, password: string, peer: Peer): Promise<string[]> => {
+    const { checkDatabase } = (
+      await authenticator.authorize(await login(user, password, peer), peer, 'read')
+    ).identity()
+    const names = ['postgres', 'strict', 'staff', 'other']
+    const outcomes = await Promise.allSettled(names.map(async (name) => checkDatabase(name)))
+    return names.filter((_, at) => outcomes[at]?.status === 'fulfilled')
+  }
+  deepEqual(await reachedBy('boss', 'right', local), ['postgres', 'strict', 'other'])
+  deepEqual(await reachedBy('old', 'right', local), ['postgres', 'other'])
+  deepEqual(await reachedBy('boss', 'ignored', certified), ['postgres'])
+  await rejects(login('old', 'wrong'), { status: 401 })
+})
+
 test('a link works once and expires', async () => {
   const { world, authenticator, statusesOf } = setUp()
   const [used, late] = [authenticator.createLinkToken(), authenticator.createLinkToken()]
   deepEqual(await statusesOf(used), [401, 401, 401])
-  deepEqual(await statusesOf(authenticator.loginByLink(used)), [200, 200, 200])
-  throws(() => authenticator.loginByLink(used), { status: 401 })
+  deepEqual(await statusesOf(authenticator.loginByLink(used, local)), [200, 200, 200])
+  throws(() => authenticator.loginByLink(used, local), { status: 401 })
   world.nowMs = linkLifetimeMs
-  throws(() => authenticator.loginByLink(late), { status: 401 })
+  throws(() => authenticator.loginByLink(late, local), { status: 401 })
 })
 
 test('a session ends when it is idle or old, and many logins of one role end only its own sessions', async () => {

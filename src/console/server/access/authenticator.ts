@@ -12,11 +12,15 @@
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
+import { isDeepStrictEqual } from 'node:util'
 import { AllwriteError } from '../../../core/errors.ts'
+import { LoginAudit, type Proof } from '../../../login/audit.ts'
 import type { RoleRecord } from '../../../login/authenticate.ts'
+import { hostNameOf } from '../../../login/host-name.ts'
 import { admittingRule, hasWrongCertificate, identifyByPassword, type Peer } from '../../../login/identify.ts'
 import { proxyKeys } from '../../../login/proxy-token.ts'
 import { createThrottle } from '../../../login/throttle.ts'
+import type { HbaRule } from '../../../wire/hba/rules.ts'
 import type { ScramCredentials } from '../../../wire/pgwire/scram-client.ts'
 import type { Access } from '../../api.ts'
 import type { Cluster } from '../cluster.ts'
@@ -51,7 +55,7 @@ export interface Viewer {
 /** `status`: the cluster's state. `read`: data from SQL, without row values. `admin`: row values and actions. */
 export type Level = 'status' | 'read' | 'admin'
 
-export interface AuthenticatorOptions extends Pick<Cluster, 'rules' | 'owner' | 'database' | 'agent'> {
+export interface AuthenticatorOptions extends Pick<Cluster, 'rules' | 'owner' | 'database' | 'agent' | 'auditLog'> {
   /**
    * Returns a role, or undefined if it does not exist.
    * @param isCurrent true if the result must reflect every commit that was acknowledged before the call
@@ -66,9 +70,22 @@ export interface AuthenticatorOptions extends Pick<Cluster, 'rules' | 'owner' | 
 interface RoleSession extends Omit<SqlIdentity, 'checkDatabase'> {
   /** As of the last successful check. */
   role: ConsoleRole
+  readonly method: Proof['method']
+  /** The rule that applied to the login. */
+  readonly rule: HbaRule
 }
 
-const linkSession = Symbol('a session from a one-time link')
+interface Session {
+  readonly audit: LoginAudit
+  /** Undefined after a login by link. */
+  readonly login: RoleSession | undefined
+}
+
+interface PasswordLogin {
+  readonly user: string
+  readonly password: string
+  readonly database: string
+}
 
 const minuteMs = 60_000
 export const linkLifetimeMs = 10 * minuteMs
@@ -83,13 +100,19 @@ const statusLookupMsMax = 500
 const accessOf = ({ superuser, isMonitor }: ConsoleRole): Access | undefined =>
   superuser ? 'admin' : isMonitor ? 'monitor' : undefined
 
+/** Returns true if the session has passed the check that the rule requires. The caller checks the certificate. */
+const hasPassed = ({ method, rule: first }: RoleSession, rule: HbaRule): boolean => {
+  if (rule.method === 'ldap') return isDeepStrictEqual(rule.ldap, first.ldap)
+  return rule.method === 'cert' || rule.method === method || (rule.method === 'md5' && method === 'scram-sha-256')
+}
+
 const notLoggedIn = (): HttpError => new HttpError(401, 'you are not logged in')
 
 export class Authenticator {
   readonly #options: AuthenticatorOptions
   readonly #throttle = createThrottle()
   readonly #links: SecretStore<true>
-  readonly #sessions: SecretStore<RoleSession | typeof linkSession>
+  readonly #sessions: SecretStore<Session>
 
   constructor(options: AuthenticatorOptions) {
     const { now } = options
@@ -100,6 +123,7 @@ export class Authenticator {
       lifetimeMs: sessionLifetimeMs,
       idleMs: sessionIdleMs,
       now,
+      onRemoved: ({ audit }) => audit.ended(),
     })
   }
 
@@ -108,11 +132,17 @@ export class Authenticator {
   }
 
   /** Returns the secret of a new session. @throws HttpError 401 */
-  loginByLink(token: string): string {
-    if (this.#links.get(token) === undefined)
-      throw new HttpError(401, 'the link has expired or was already used', 'Run "allwrite console" for a new link.')
+  loginByLink(token: string, peer: Peer): string {
+    const audit = new LoginAudit(this.#options.auditLog, 'console', peer.address)
+    if (this.#links.get(token) === undefined) {
+      const message = 'the link has expired or was already used'
+      audit.failed(new AllwriteError('protocol', message, { sqlState: '28000' }))
+      throw new HttpError(401, message, 'Run "allwrite console" for a new link.')
+    }
     this.#links.delete(token)
-    return this.#sessions.add(linkSession)
+    audit.authenticated({ method: 'link' })
+    audit.accepted()
+    return this.#sessions.add({ audit, login: undefined })
   }
 
   /**
@@ -120,33 +150,50 @@ export class Authenticator {
    * @param gone aborts when the browser disconnects
    * @throws HttpError 401, 403, 429; AllwriteError if no node is available
    */
-  async loginByPassword(
-    login: { readonly user: string; readonly password: string; readonly database: string },
-    peer: Peer,
-    gone: AbortSignal,
-  ): Promise<string> {
+  async loginByPassword(given: PasswordLogin, peer: Peer, gone: AbortSignal): Promise<string> {
+    const audit = new LoginAudit(this.#options.auditLog, 'console', peer.address)
+    audit.named(given, peer.secure)
+    const login = await this.#identify(given, await this.#withHostName(peer), audit, gone).catch((thrown: unknown) => {
+      audit.failed(
+        thrown instanceof HttpError ? new AllwriteError('protocol', thrown.message, { sqlState: '28000' }) : thrown,
+      )
+      throw thrown
+    })
+    audit.accepted()
+    return this.#sessions.add({ audit, login }, login.user)
+  }
+
+  async #identify(login: PasswordLogin, peer: Peer, audit: LoginAudit, gone: AbortSignal): Promise<RoleSession> {
     const { lookupRole, tryLogin, rules, now, agent } = this.#options
     const { user, database } = login
     // The agents' role has the cluster's secret as its password. It must not be possible to test guesses here.
     const role = user === agent.user ? undefined : await lookupRole(user, true)
     const { mockSecret, sealKey } = proxyKeys(agent.secrets)
     const admission = { rules, now, throttle: this.#throttle, mockSecret, sealKey }
-    const keys = await identifyByPassword(peer, login, role, admission, gone).catch((thrown: unknown) => {
+    const identified = await identifyByPassword(peer, login, role, admission, gone).catch((thrown: unknown) => {
+      audit.failed(thrown)
       const { sqlState, message, hint } = AllwriteError.from(thrown)
       throw new HttpError(sqlState === '53300' ? 429 : 401, message, hint)
     })
+    audit.authenticated(identified)
     if (role === undefined || accessOf(role) === undefined)
       throw new HttpError(
         403,
         `role "${user}" is not allowed to use the console`,
         'Log in as a superuser or as a member of pg_monitor.',
       )
-    const session: RoleSession = { user, database, credentials: { kind: 'keys', ...keys }, role }
+    const { keys, method, rule } = identified
+    const session: RoleSession = { user, database, credentials: { kind: 'keys', ...keys }, role, method, rule }
     await tryLogin(this.#identityOf(session, peer)).catch((thrown: unknown) => {
       // If all nodes are full or drained, the operator needs the console. Each later query logs in by itself.
       if (statusOf(thrown) !== 503) throw thrown
     })
-    return this.#sessions.add(session, user)
+    return session
+  }
+
+  async #withHostName(peer: Peer): Promise<Peer> {
+    const isNeeded = this.#options.rules().some(({ hostName }) => hostName !== undefined)
+    return isNeeded ? { ...peer, hostName: await hostNameOf(peer.address) } : peer
   }
 
   logout(secret: string | undefined): void {
@@ -160,16 +207,18 @@ export class Authenticator {
 
   /** @throws HttpError 401, 403; AllwriteError unavailable if the role's rights cannot be checked */
   async authorize(secret: string | undefined, peer: Peer, level: Level): Promise<Viewer> {
-    const session = secret === undefined ? undefined : this.#sessions.get(secret)
-    if (secret === undefined || session === undefined) throw notLoggedIn()
-    if (session === linkSession) return { role: null, access: 'admin', identity: () => this.#ownerIdentity() }
+    const stored = secret === undefined ? undefined : this.#sessions.get(secret)
+    if (secret === undefined || stored === undefined) throw notLoggedIn()
+    const session = stored.login
+    if (session === undefined) return { role: null, access: 'admin', identity: () => this.#ownerIdentity() }
+    const named = await this.#withHostName(peer)
     const checked = this.#recheck(secret, session, level === 'admin')
     if (level === 'status')
       await Promise.race([checked.catch(() => undefined), delay(statusLookupMsMax, 0, { ref: false })])
     else await checked
     const access = accessOf(session.role)
     if (access === undefined || this.#sessions.get(secret) === undefined) throw notLoggedIn()
-    const identity = this.#identityOf(session, peer)
+    const identity = this.#identityOf(session, named)
     try {
       identity.checkDatabase(session.database)
     } catch (thrown) {
@@ -196,11 +245,16 @@ export class Authenticator {
     else this.#sessions.delete(secret)
   }
 
-  #identityOf({ user, database, credentials, role }: RoleSession, peer: Peer): SqlIdentity {
+  #identityOf(session: RoleSession, peer: Peer): SqlIdentity {
+    const { user, database, credentials, role } = session
     const checkDatabase = (name: string): void => {
       const rule = admittingRule(peer, { user, database: name }, role, this.#options.rules())
       if (hasWrongCertificate(rule, peer, user))
         throw new AllwriteError('protocol', `the client certificate does not belong to role "${user}"`, {
+          sqlState: '28000',
+        })
+      if (!hasPassed(session, rule))
+        throw new AllwriteError('protocol', `pg_hba.conf requires another login for database "${name}"`, {
           sqlState: '28000',
         })
     }

@@ -12,12 +12,14 @@ interface Entry<Value> {
   usedMs: number
 }
 
-export interface SecretStoreOptions {
+export interface SecretStoreOptions<Value> {
   readonly entriesMax: number
   readonly lifetimeMs: number
   readonly idleMs: number
   /** A monotonic clock, in ms. */
   readonly now: () => number
+  /** Called when a value is deleted, evicted or dropped after its expiry. */
+  readonly onRemoved?: (value: Value) => void
 }
 
 /** Entries are stored under a hash, so that the time of a lookup reveals nothing about a secret. */
@@ -26,9 +28,9 @@ const keyOf = (secret: string): string => createHash('sha256').update(secret).di
 export class SecretStore<Value> {
   /** Oldest first. */
   readonly #entries = new Map<string, Entry<Value>>()
-  readonly #options: SecretStoreOptions
+  readonly #options: SecretStoreOptions<Value>
 
-  constructor(options: SecretStoreOptions) {
+  constructor(options: SecretStoreOptions<Value>) {
     this.#options = options
   }
 
@@ -42,7 +44,7 @@ export class SecretStore<Value> {
       const keys = new Map<string | null, string[]>()
       for (const [key, entry] of this.#entries) keys.set(entry.owner, [...(keys.get(entry.owner) ?? []), key])
       const [most = []] = [...keys.values()].sort((one, other) => other.length - one.length)
-      this.#entries.delete(most[0] ?? '')
+      this.#remove(most[0] ?? '')
     }
     const secret = randomBytes(32).toString('base64url')
     const now = this.#options.now()
@@ -59,11 +61,17 @@ export class SecretStore<Value> {
   }
 
   delete(secret: string): void {
-    this.#entries.delete(keyOf(secret))
+    this.#remove(keyOf(secret))
   }
 
   dropExpired(): void {
-    for (const [key, entry] of this.#entries) if (this.#hasExpired(entry)) this.#entries.delete(key)
+    for (const [key, entry] of this.#entries) if (this.#hasExpired(entry)) this.#remove(key)
+  }
+
+  #remove(key: string): void {
+    const entry = this.#entries.get(key)
+    this.#entries.delete(key)
+    if (entry !== undefined) this.#options.onRemoved?.(entry.value)
   }
 
   #hasExpired({ createdMs, usedMs }: Entry<Value>): boolean {

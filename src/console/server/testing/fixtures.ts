@@ -74,6 +74,7 @@ export const clusterOf = (fields: Partial<Cluster> = {}): Cluster => ({
   act: () => Promise.resolve(),
   journalEnd: () => Promise.resolve(0),
   rules: defaultRules,
+  auditLog: () => undefined,
   agent: { user: 'allwrite', secrets: () => ({ agentSecret: 'secret' }) },
   owner: () => ({ user: 'postgres', password: '' }),
   database: 'postgres',

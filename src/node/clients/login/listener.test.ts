@@ -11,6 +11,9 @@ import { createByteReader } from '../../../login/byte-reader.ts'
 import { createCancelRegistry } from './cancel.ts'
 import { listen } from './testing/listen.ts'
 import type { ListenerOptions } from './testing/listen.ts'
+import { AllwriteError } from '../../../core/errors.ts'
+import { attestationKeys, type Attested } from '../../../login/attestation.ts'
+import { NodeSession } from '../../../login/node-session.ts'
 import { defaultRules, parseHba } from '../../../wire/hba/rules.ts'
 import { createThrottle, failuresFree } from '../../../login/throttle.ts'
 import { noEndpoints, noTickets, openRaw, rawLogin, readRaw, until } from '../../session/testing/raw-login.ts'
@@ -76,7 +79,8 @@ test('a wrong password, unknown role, missing password and expired password all 
     old: { ...ann, expired: true },
     md5: { ...ann, verifier: 'md5a3556571e93b0d20722ba62be61e8c2d' },
   }
-  await using listener = await start({ lookupRole: (name) => Promise.resolve(roles[name]) })
+  const rules = () => parseHba('host all all all scram-sha-256', 'x')
+  await using listener = await start({ rules, lookupRole: (name) => Promise.resolve(roles[name]) })
   await refuses(listener.port, '28P01', /^password authentication failed for user "ann"$/, 'wrong')
   for (const user of ['none', 'old', 'md5', 'ghost'])
     await refuses(
@@ -272,6 +276,27 @@ host all +staff 127.0.0.1/32 scram-sha-256`,
     as('bob'),
   )
   await refuses(listener.port, '28000', /^no pg_hba.conf entry for host "127.0.0.1", user "eve"/, 'secret', as('eve'))
+})
+
+test('attestation keys admit only a proxy, and only for a role that can log in by that method', async () => {
+  const [key, hash] = [Buffer.alloc(32, 8), `md5${'a'.repeat(32)}`] as const
+  await using listener = await start({
+    rules: () => parseHba('hostssl all certified all cert\nhost all all all md5', 'x'),
+    lookupRole: (name) => Promise.resolve(name === 'old' ? { ...ann, verifier: hash } : ann),
+  })
+  const isAdmitted = async (user: string, attested: Attested, vouchKey = key): Promise<boolean> => {
+    const credentials = { kind: 'keys', ...attestationKeys(key, attested) } as const
+    const login = { user, credentials, database: 'postgres', applicationName: '' }
+    const error = await NodeSession.open({ node: 1, host: '127.0.0.1', port: listener.port }, login, vouchKey).catch(
+      (thrown: unknown) => thrown,
+    )
+    // After the authentication, the login fails because there is no server.
+    return AllwriteError.from(error).sqlState === '57P03'
+  }
+  assert.deepEqual([await isAdmitted('certified', 'external'), await isAdmitted('old', hash)], [true, true])
+  for (const user of ['ann', 'old']) assert.equal(await isAdmitted(user, 'external'), false)
+  assert.equal(await isAdmitted('old', `md5${'b'.repeat(32)}`), false)
+  assert.equal(await isAdmitted('certified', 'external', Buffer.alloc(32, 1)), false)
 })
 
 test('password guessing is throttled without affecting other roles', async () => {

@@ -25,14 +25,17 @@ import {
   parameterStatus,
   readyForQueryIdle,
 } from '../../../wire/pgwire/login-messages.ts'
-import type { ScramKeys } from '../../../wire/pgwire/scram.ts'
+import { hasExternalRule } from '../../../wire/hba/match.ts'
 import type { StartupMessage } from '../../../wire/pgwire/startup.ts'
 import { connectBackend } from '../../session/backend/connect.ts'
 import type { Backend, BackendOptions } from '../../session/backend/connect.ts'
+import { attestationVerifier, attestsExternalLogin } from '../../../login/attestation.ts'
+import { LoginAudit, type AuditLog, type Proof } from '../../../login/audit.ts'
 import { ClosedError } from '../../../login/byte-reader.ts'
 import { identifyClient, type Admission } from '../../../login/identify.ts'
 import { verifyProxyToken, proxyRole, proxyTokenParameter } from '../../../login/proxy-token.ts'
 import { presentedReceipt, receiptName, signReceipt, verifyReceipt } from '../../../login/receipt.ts'
+import type { ServerCredentials } from '../../../login/server-login.ts'
 import type { AuthenticatedClient, TemporaryVerifiers } from './temporary-verifiers.ts'
 import { passCancel } from './cancel.ts'
 import type { CancelRegistry } from './cancel.ts'
@@ -51,7 +54,8 @@ export type { LookupRole, RoleRecord } from '../../../login/authenticate.ts'
 export interface RejectedLogin {
   readonly error: AllwriteError
   readonly user: string | undefined
-  readonly clientAddress: string
+  /** True for a connection of the cluster's own processes, which the audit trail omits. */
+  readonly vouched: boolean
 }
 
 export interface LoginContext extends Admission {
@@ -89,6 +93,7 @@ export interface LoginContext extends Admission {
   readonly onHttp: (socket: Socket) => void
   /** How long a login may take (authentication_timeout). */
   readonly deadlineMs: number
+  readonly auditLog?: AuditLog
   readonly onRefused?: (refusal: RejectedLogin) => void
   /** Aborted when the listener closes, which ends logins in progress. */
   readonly signal?: AbortSignal
@@ -134,11 +139,17 @@ export const login = async (accepted: Socket, context: LoginContext): Promise<Se
   const clientAddress = `${accepted.remoteAddress ?? '?'}:${accepted.remotePort ?? 0}`
   const channel = openChannel(accepted)
   let user: string | undefined
+  let vouched = false
+  const log: AuditLog = (fields, message) => void (vouched || context.auditLog?.(fields, message))
+  const audit = new LoginAudit(log, 'node', accepted.remoteAddress, accepted.remotePort)
   let closed = false
   const close = (error?: AllwriteError): void => {
     if (closed) return
     closed = true
-    if (error) context.onRefused?.({ error, user, clientAddress })
+    if (error) {
+      audit.failed(error)
+      context.onRefused?.({ error, user, vouched })
+    }
     closeChannel(channel, error && errorResponse(fieldsOfError(error, 'FATAL')))
   }
   // As in PostgreSQL, send no error before the start-up message: the peer may not speak the protocol.
@@ -167,14 +178,18 @@ export const login = async (accepted: Socket, context: LoginContext): Promise<Se
       return undefined
     }
     user = opening.user
-    const session = await startSession(accepted, channel, opening, context, clientAddress)
+    vouched = isOfProxy(opening, context)
+    audit.named(opening, channel.secure)
+    const session = await startSession(accepted, channel, opening, context, { clientAddress, vouched, audit })
     if (closed) {
       session.backend.destroy()
       return undefined
     }
+    audit.acceptedUntilClose(accepted)
     return session
   } catch (error) {
     if (error instanceof InvariantError) throw error
+    audit.failed(error)
     close(error instanceof ClosedError ? undefined : refusalOf(error))
     return undefined
   } finally {
@@ -189,21 +204,27 @@ const refusalOf = (error: unknown): AllwriteError =>
     ? error
     : new AllwriteError('internal', 'internal error during login', { cause: error })
 
+interface Attempt {
+  readonly clientAddress: string
+  readonly vouched: boolean
+  readonly audit: LoginAudit
+}
+
 const startSession = async (
   accepted: Socket,
   channel: Channel,
   startup: StartupMessage,
   context: LoginContext,
-  clientAddress: string,
+  { clientAddress, vouched, audit }: Attempt,
 ): Promise<SessionStart> => {
   const { user, minor } = startup
   if (startup.negotiate) channel.socket.write(negotiateProtocolVersion(minor, startup.unknownOptions))
   checkNode(channel, user, context)
-  const vouched = isOfProxy(startup, context)
   if (user === proxyRole && !vouched) throw reserved(user)
   // A role, password or database whose change was acknowledged on another node must already be in effect here.
   await catchUpBriefly(context.nodeApi, channel.reader.gone)
-  const { client, receipt } = await identify(channel, startup, accepted.remoteAddress ?? '', vouched, context)
+  const { client, receipt, ...proof } = await identify(channel, startup, accepted.remoteAddress ?? '', vouched, context)
+  audit.authenticated(proof)
   try {
     if (!context.admit(accepted))
       throw new AllwriteError('unavailable', 'sorry, too many clients already', { sqlState: '53300' })
@@ -282,12 +303,12 @@ const identify = async (
   address: string,
   vouched: boolean,
   context: LoginContext,
-): Promise<{ readonly client: AuthenticatedClient; readonly receipt: string | undefined }> => {
+): Promise<Proof & { readonly client: AuthenticatedClient; readonly receipt: string | undefined }> => {
   const { user } = startup
   const presented = vouched ? presentedReceipt(startup.settings) : undefined
   const receiptKeys = presented === undefined ? [] : (context.receiptKeys?.() ?? [])
   const earlier = verifyReceipt(receiptKeys, user, presented ?? '')
-  const { keys, role } = await identifyClient(channel, startup, address, vouched, {
+  const { keys, role, ...proof } = await identifyClient(channel, startup, address, vouched, {
     ...context,
     async lookupRole(name) {
       const found = await context.lookupRole(name)
@@ -295,10 +316,14 @@ const identify = async (
     },
   })
   assert(role !== undefined, 'only an existing role is authenticated')
-  const { oid, verifier } = role
+  const { oid, memberOf } = role
+  const isAttested = attestsExternalLogin(context.sealKey, keys)
+  const isExternal = hasExternalRule(context.rules(), user, memberOf)
+  const verifier = isAttested ? attestationVerifier(context.sealKey, 'external') : role.verifier
   const [key] = receiptKeys
   return {
-    client: { user, oid, keys, hasReceipt: oid === earlier?.oid },
+    ...proof,
+    client: { user, oid, keys, verifier: role.verifier, hasReceipt: oid === earlier?.oid, isAttested, isExternal },
     receipt: key && verifier !== null ? signReceipt(key, user, { oid, verifier }) : undefined,
   }
 }
@@ -318,11 +343,11 @@ const openBackend = async (
   const ticket = await context.issueTicket().catch(unavailable)
   // The last value of a setting wins, so a ticket supplied by the client is ignored.
   const settings = [...(options.settings ?? []), [ticketSetting, ticket.text] as const]
-  const connect = (keys: ScramKeys): Promise<Backend> =>
-    connectBackend({ ...options, settings, credentials: { kind: 'keys', ...keys } })
+  const connect = (credentials: ServerCredentials): Promise<Backend> =>
+    connectBackend({ ...options, settings, credentials })
   let backend: Backend
   try {
-    backend = await (context.verifiers?.login(client, connect) ?? connect(client.keys))
+    backend = await (context.verifiers?.login(client, connect) ?? connect({ kind: 'keys', ...client.keys }))
   } catch (error) {
     await ticket.voided().catch(unavailable)
     throw error

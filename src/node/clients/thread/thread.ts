@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { clusterVersions } from '../../../core/cluster-version.ts'
 import { acceptedSecrets, type ClusterSecrets } from '../../../core/secrets.ts'
 import { roleOf, roleRecordSql } from '../../../login/authenticate.ts'
 import { openHbaSource } from '../../../login/hba-source.ts'
@@ -42,6 +43,7 @@ const openVerifiers = ({ options, node, secrets, log }: ThreadContext): Temporar
     sealKey: keys.sealKey,
     read: (sql, values) => node.call('queryRoles', sql, values),
     openSession: () => NodeSession.openAsProxy(options, options.database, keys),
+    mayKeep: () => node.callSync('clusterVersion') >= clusterVersions['0.6.0'],
     log,
   })
 }
@@ -98,8 +100,9 @@ export const startSessionThread = async (
     ...(options.tls && {
       tls: await openTlsSource(options.tls, (error) => log.warn({ err: error }, 'could not reload TLS files')),
     }),
-    onRefused({ error, user, clientAddress }) {
-      log.info({ user, clientAddress, sqlState: error.sqlState }, `client refused: ${error.message}`)
+    auditLog: (fields, message) => log.info(fields, message),
+    onRefused({ error, user, vouched }) {
+      if (vouched) log.info({ user, error: error.message, sqlState: error.sqlState }, 'connection of a proxy refused')
       // The server checks its limits only after the client has authenticated.
       if (error.code === 'postgres' && error.sqlState === '53300') context.node.notify('reportShortage')
     },

@@ -4,7 +4,7 @@
  * SET, RESET and DISCARD ALL cannot undo it (RULES 4).
  *
  * Failure cases: a server error is thrown as AllwriteError `postgres` with the server's SQLSTATE and message. If the
- * server is unreachable or disconnects, the error is 57P03. A server that does not request SCRAM is rejected, because
+ * server is unreachable or disconnects, the error is 57P03. A server that requests no password is rejected, because
  * with `trust` on its socket any session could open another connection that bypasses the agent (TRAPS, Guard).
  *
  * @module
@@ -13,16 +13,15 @@ import { connect } from 'node:net'
 import type { Socket } from 'node:net'
 import { serverUnavailableError } from '../../contract.ts'
 import { ClosedError, createByteReader } from '../../../login/byte-reader.ts'
-import { loginToServer, type ServerLogin } from '../../../login/server-login.ts'
+import { loginToServer, type ServerCredentials, type ServerLogin } from '../../../login/server-login.ts'
 import { startupMessage } from '../../../wire/pgwire/login-messages.ts'
-import type { ScramCredentials } from '../../../wire/pgwire/scram-client.ts'
 
 export interface BackendOptions {
   /** `<directory>/.s.PGSQL.<port>` */
   readonly socketPath: string
   readonly user: string
   readonly database: string
-  readonly credentials: ScramCredentials
+  readonly credentials: ServerCredentials
   /** Start-up settings, excluding the read-only guard. */
   readonly settings?: readonly (readonly [name: string, value: string])[]
   /** Aborts the login and closes the connection. */

@@ -3,6 +3,9 @@
  *
  * Its salt consists of a nonce of 16 bytes and the role's real verifier, encrypted. Its keys are derived from that salt
  * and allwrite.secret, which proxies cannot read. Clients are always checked against the real verifier.
+ *
+ * Its iteration count is 1 if it must be restored soon. It is 2 for a role that logs in by certificate or LDAP, which
+ * keeps it until its password is set again (ADR 33).
  */
 
 -- side: 'client' or 'server'. salt: in base64.
@@ -11,18 +14,20 @@ LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
   SELECT allwrite.hmac_sha256(s.sha256, concat_ws(' ', 'temporary verifier', side, salt)) FROM allwrite.secret s
 $$;
 
-CREATE OR REPLACE FUNCTION allwrite.temporary_verifier(salt text) RETURNS text
+DROP FUNCTION IF EXISTS allwrite.temporary_verifier(text);
+CREATE OR REPLACE FUNCTION allwrite.agent_verifier(salt text, is_kept boolean) RETURNS text
 LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-  SELECT format('SCRAM-SHA-256$1:%s$%s:%s', salt, encode(sha256(allwrite.temporary_key('client', salt)), 'base64'),
+  SELECT format('SCRAM-SHA-256$%s:%s$%s:%s', CASE WHEN is_kept THEN 2 ELSE 1 END, salt,
+                encode(sha256(allwrite.temporary_key('client', salt)), 'base64'),
                 encode(allwrite.temporary_key('server', salt), 'base64'))
 $$;
 
 -- Returns NULL unless the verifier is a temporary one. The iteration count rules out most others without a hash.
 CREATE OR REPLACE FUNCTION allwrite.temporary_salt(verifier text) RETURNS text
 LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-DECLARE salt CONSTANT text := substring(verifier FROM '^SCRAM-SHA-256[$]1:([^$]+)');
+DECLARE salt CONSTANT text := substring(verifier FROM '^SCRAM-SHA-256[$][12]:([^$]+)');
 BEGIN
-  RETURN CASE WHEN verifier = allwrite.temporary_verifier(salt) THEN salt END;
+  RETURN CASE WHEN verifier = allwrite.agent_verifier(salt, verifier ^@ 'SCRAM-SHA-256$2:') THEN salt END;
 END $$;
 
 CREATE OR REPLACE FUNCTION allwrite.real_verifier(stored text) RETURNS text
@@ -45,7 +50,8 @@ END $$;
 
 -- The lock keeps this function and the next from overwriting a concurrent password change on this node. A change on
 -- another node conflicts with them in certification.
-CREATE OR REPLACE FUNCTION allwrite.set_temporary_verifier(role oid) RETURNS void
+DROP FUNCTION IF EXISTS allwrite.set_temporary_verifier(oid);
+CREATE OR REPLACE FUNCTION allwrite.set_agent_verifier(role oid, is_kept boolean) RETURNS void
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '2s' AS $$
 DECLARE nonce CONSTANT uuid := gen_random_uuid(); target record; salt bytea;
 BEGIN
@@ -53,9 +59,11 @@ BEGIN
   SELECT r.rolname, coalesce(r.rolpassword, '') AS verifier INTO target FROM pg_authid r
    WHERE r.oid = role AND r.rolcanlogin AND r.rolname NOT IN ('allwrite', '@proxyRole@');
   IF NOT FOUND OR allwrite.temporary_salt(target.verifier) IS NOT NULL THEN RETURN; END IF;
+  -- Such a long verifier comes from another cluster's agents. No password matches it, and it would not fit.
+  IF is_kept AND length(target.verifier) > 256 THEN target.verifier := ''; END IF;
   salt := uuid_send(nonce) || allwrite.crypt_secret(convert_to(target.verifier, 'UTF8'), nonce);
   PERFORM allwrite.set_verifier(
-    target.rolname, allwrite.temporary_verifier(replace(encode(salt, 'base64'), E'\n', '')));
+    target.rolname, allwrite.agent_verifier(replace(encode(salt, 'base64'), E'\n', ''), is_kept));
 END $$;
 
 CREATE OR REPLACE FUNCTION allwrite.restore_verifiers() RETURNS void
@@ -63,11 +71,13 @@ LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 DECLARE target record;
 BEGIN
   LOCK TABLE pg_authid IN SHARE ROW EXCLUSIVE MODE;
-  FOR target IN SELECT * FROM pg_authid r WHERE allwrite.temporary_salt(r.rolpassword) IS NOT NULL LOOP
+  FOR target IN SELECT * FROM pg_authid r
+    WHERE r.rolpassword ^@ 'SCRAM-SHA-256$1:' AND allwrite.temporary_salt(r.rolpassword) IS NOT NULL
+  LOOP
     PERFORM allwrite.set_verifier(target.rolname, allwrite.real_verifier(target.rolpassword));
   END LOOP;
 END $$;
 
-REVOKE ALL ON FUNCTION allwrite.temporary_key(text, text), allwrite.temporary_verifier(text),
-  allwrite.temporary_salt(text), allwrite.real_verifier(text), allwrite.set_temporary_verifier(oid),
+REVOKE ALL ON FUNCTION allwrite.temporary_key(text, text), allwrite.agent_verifier(text, boolean),
+  allwrite.temporary_salt(text), allwrite.real_verifier(text), allwrite.set_agent_verifier(oid, boolean),
   allwrite.restore_verifiers(), allwrite.set_verifier(text, text) FROM PUBLIC;
