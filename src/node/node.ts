@@ -36,6 +36,7 @@ import { createBlockerWatch } from './apply/blockers.ts'
 import { ensureOwned, processActivity, processRunMarker, serverIdentity } from '../postgres/index.ts'
 import { startHousekeeping } from './monitor/housekeeping.ts'
 import { installSchema } from './catalog/install.ts'
+import { logsClientAddresses } from './server/client-log.ts'
 import { testServerBuild } from './server/self-test.ts'
 import { writeExtensionFiles } from './server/extension-files.ts'
 import { createInspector, type Inspector } from './server/inspector.ts'
@@ -335,6 +336,7 @@ async function startLocalServer({ options, name, fatal }: Core, begun: { server?
     owner: node,
     onSettingsVersion: (version) => numbers.set('settingsVersion', version),
     defaults: Object.fromEntries(features.flatMap(({ settings = {} }) => Object.entries(settings))),
+    onSettings: (settings) => numbers.set('logsClients', Number(logsClientAddresses(settings))),
     settings: {
       ...options.server.settings,
       'allwrite.pid_offset': String(pidOffset),

@@ -84,6 +84,8 @@ export interface ServerOptions {
   readonly nodesHere: number
   /** Receives -1 before a reload changes the settings of running sessions, and a new positive number after it. */
   readonly onSettingsVersion?: (version: number) => void
+  /** Receives the user's settings at the start, and before each reload. */
+  readonly onSettings?: (settings: readonly Setting[]) => void
   /** Set if the server will serve this node's clients. */
   readonly owner?: NodeId
   /** Settings in addition to those of every node's server. */
@@ -242,9 +244,10 @@ const agentConnections = (options: ServerOptions): Pick<LocalServer, 'connect' |
  * Returns the function that writes the server's configuration file. A custom setting stays defined after it has left the file, so
  * the file lists all that it has had (catalog/sql/session/unnamed-settings.sql).
  */
-function createSettingsWriter({ dataDir, nodesHere, defaults }: ServerOptions) {
+function createSettingsWriter({ dataDir, nodesHere, defaults, onSettings }: ServerOptions) {
   const customNames = new Set<string>()
   return (settings: readonly Setting[]): string => {
+    onSettings?.(settings)
     for (const { name } of settings) if (name.includes('.')) customNames.add(name)
     const machine = { memory: machineMemoryBytes(), nodes: nodesHere }
     return configure(dataDir, settings, machine, { ...defaults, 'allwrite.file_settings': [...customNames].join() })

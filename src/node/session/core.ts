@@ -31,7 +31,7 @@ import {
   type ChannelHooks,
   type RoundTripOptions,
 } from './backend/channel.ts'
-import type { Conflict, Participant, TableReservation } from '../contract.ts'
+import type { ClientDescription, Conflict, Participant, TableReservation } from '../contract.ts'
 import { encodeAgentStatement, failingStatement } from './backend/agent-statements.ts'
 import type { ClientInput } from '../../login/client-input.ts'
 import type { BufferedOutput } from './protocol/output-buffer.ts'
@@ -134,6 +134,7 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
   readonly beforeStatement: CoreParts['beforeStatement']
   /** See `Consistency.afterReads`. */
   readonly afterReads: CoreParts['afterReads']
+  readonly clientAddress: CoreParts['clientAddress']
   readonly settings: SettingsCache
   readonly schemaCheck: SchemaVersionCheck
   readonly provenCode: ProvenCode = new ProvenCode(this)
@@ -182,6 +183,7 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
     this.end = parts.end
     this.beforeStatement = parts.beforeStatement
     this.afterReads = parts.afterReads
+    this.clientAddress = parts.clientAddress
     this.reservation = options.reservation ?? options.nodeApi.createReservation(start.backendPid)
     this.settings = new SettingsCache(
       () => options.catalogState() + (options.settingsVersion?.() ?? 0),
@@ -723,6 +725,7 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
 
 /** The parts of a session that depend on its core. */
 interface CoreParts {
+  readonly clientAddress: () => ClientDescription['address']
   readonly input: ClientInput
   readonly out: BufferedOutput
   readonly openHooks: (core: Core) => readonly SessionHooks[]

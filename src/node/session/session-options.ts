@@ -6,6 +6,7 @@
 import type { Position } from '../../core/ids.ts'
 import type { Socket } from 'node:net'
 import type { AllwriteError } from '../../core/errors.ts'
+import type { ClientAddress } from '../../wire/pgwire/client-address.ts'
 import type { ErrorFields } from '../../wire/pgwire/errors.ts'
 import type { Pins } from '../../wire/pgwire/placement.ts'
 import type { Binding } from '../../core/preamble.ts'
@@ -124,6 +125,10 @@ export interface SessionOptions {
   readonly catalogFacts: () => CatalogFacts
   /** Changes when a reload changes the server's defaults. During the reload it is NaN, which equals no earlier value. */
   readonly settingsVersion?: () => number
+  /** Receives the client whose requests follow. It is called often with the same object. */
+  readonly logClient?: (address: ClientAddress) => void
+  /** Logs a client's command that the agent runs itself, and that the server's log therefore lacks. */
+  readonly logCommand?: (fields: object) => void
   readonly functions: FunctionOids
   /** Proof for journal_statement that the caller is the agent; never part of a query's text. */
   readonly journalSecret: string

@@ -36,7 +36,7 @@ import { position } from '../../core/ids.ts'
 import { poolRules, typeByte } from '../../wire/pgwire/frames.ts'
 import { readMinPosition } from '../../wire/pgwire/messages.ts'
 import { noPins, readPins, readPlacement } from '../../wire/pgwire/placement.ts'
-import { clientAddressOf, readClientAddress } from '../../wire/pgwire/client-address.ts'
+import { clientAddressOf, readClientAddress, type ClientAddress } from '../../wire/pgwire/client-address.ts'
 import { crashError, type ConnectionEvent } from '../../wire/pgwire/report.ts'
 import {
   noQuorumError,
@@ -112,6 +112,8 @@ class ClientSession implements Session, FastPathHost {
   readonly #temporary: TemporaryObjects
   readonly #fastPath: FastPath
   #address: ClientDescription['address']
+  /** The other end of the connection, which may be a pool. */
+  readonly #peer: ClientDescription['address']
   readonly #isPool: boolean
   /** Set once the session must leave the node. */
   #departure: Departure | undefined
@@ -133,6 +135,7 @@ class ClientSession implements Session, FastPathHost {
         intercept: (frame) => this.#handlePoolMessage(frame),
       }),
       out,
+      clientAddress: () => this.#address,
       openHooks: (owner) => [...features.hooks(owner), { editError: (frame) => this.#procedures.editError(frame) }],
       end: (chain, last) => new Commit(core).end(chain, last),
       beforeStatement: () => this.consistency.beforeStatement(),
@@ -145,7 +148,7 @@ class ClientSession implements Session, FastPathHost {
     this.#batching = new SessionBatching(core, batching)
     this.#temporary = new TemporaryObjects(core)
     this.#fastPath = new FastPath(core, this)
-    this.#address = clientAddressOf(client)
+    this.#address = this.#peer = clientAddressOf(client)
     this.#isPool = pooled !== undefined
     this.describe = () => ({ address: this.#address, activity: activityOf(core, start, batching) })
     client.on('error', () => undefined)
@@ -208,13 +211,18 @@ class ClientSession implements Session, FastPathHost {
     if (kind === type.atLeast) this.consistency.atLeast(position(readMinPosition(bytes)))
     else if (kind === type.placement) this.consistency.setPlacement(readPlacement(bytes))
     else if (kind === type.replayMark) core.request.isReplay = true
-    else if (kind === type.clientAddress) this.#address = readClientAddress(bytes)
+    else if (kind === type.clientAddress) this.#setAddress(readClientAddress(bytes))
     else if (kind === type.pins) {
       this.#pins = readPins(bytes)
       core.options.pool?.setPins(this.#pins)
       this.#departure?.setMobility(this.#pins.mobility)
     } else return kind === type.useReports
     return true
+  }
+
+  #setAddress(address: ClientAddress): void {
+    this.#address = address
+    this.#core.options.logClient?.(address)
   }
 
   /** Mirrors the conditions that `#serve` and `#handleRequest` check before a request. */
@@ -228,6 +236,7 @@ class ClientSession implements Session, FastPathHost {
     const core = this.#core
     core.request.first = first
     core.request.start = Date.now()
+    if (this.#address && !(this.#isPool && this.#address === this.#peer)) core.options.logClient?.(this.#address)
     core.request.consistentBytes = core.input.receivedBytes
     core.idleTimeouts.suspend()
     if (core.bruteForce.passing) await core.bruteForce.passing

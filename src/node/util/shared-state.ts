@@ -18,6 +18,8 @@ const nodeNames = [
   'healthVersion',
   // See `ServerOptions.onSettingsVersion`.
   'settingsVersion',
+  // 1 if log_line_prefix asks for the client's address.
+  'logsClients',
   // The slots in use. The session threads count them.
   'sessions',
   'replications',

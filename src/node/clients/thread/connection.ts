@@ -20,6 +20,7 @@ import { RemoteReservation } from './reservation.ts'
 import { RemoteNodeApi } from './session-api.ts'
 import { RemoteUpcalls } from './upcalls.ts'
 import { processCpuMs } from '../../../postgres/proc.ts'
+import { createClientLog } from '../../server/client-log.ts'
 import { isCausedBy } from '../../server/crash.ts'
 
 interface Opened {
@@ -113,6 +114,8 @@ const optionsOf = (
     schemaChangedAt: () => database.numbers.get('schemaChangedAt'),
     catalogFacts: () => classifier.catalogFacts,
     settingsVersion: view.settingsVersion,
+    logCommand: (fields) => log.info({ user: start.user, database: start.database, ...fields }, 'statement'),
+    logClient: createClientLog(options.serverLogFile, pid, view.logsClients),
     functions: database.functions,
     journalSecret: options.agentSecret,
     hasDeferrable: database.hasDeferrable,

@@ -45,6 +45,8 @@ export class NodeView implements NodeProgress {
   readonly required = (): Position | undefined =>
     this.#numbers.get('bypasses') > 0 ? undefined : (this.#numbers.get('required') as Position)
 
+  readonly logsClients = (): boolean => this.#numbers.get('logsClients') === 1
+
   readonly settingsVersion = (): number => {
     const version = this.#numbers.get('settingsVersion')
     return version < 0 ? Number.NaN : version

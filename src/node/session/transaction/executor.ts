@@ -216,10 +216,19 @@ export abstract class Execution {
       const text = `${statement.tag}${concurrently} cannot run inside a transaction block`
       return this.refuse(new AllwriteError('protocol', text, { sqlState: '25001' }))
     }
+    this.#logCommand(statement)
     const running = firstResult(this.core.hooks.runCommand, statement)
     assert(running, 'the feature that classified a command also runs it')
     const error = await running
     return error && this.refuse(error)
+  }
+
+  #logCommand({ tag, text, request }: NonTransactionalPlan['statement']): void {
+    const { options, settings, clientAddress } = this.core
+    const { host, port } = clientAddress() ?? {}
+    // The options of a subscription may contain a password.
+    const statement = request.kind === 'subscription' ? `${tag} ${request.name}` : text
+    options.logCommand?.({ host, port, application: settings.reported.get('application_name'), statement })
   }
 
   // --- responses ---
