@@ -1,4 +1,7 @@
-/** Runs a leader election, a job queue with listeners and a change consumer through two proxies, while the write node is killed and moved (G70). */
+/**
+ * Runs a leader election, a job queue with listeners and a change consumer through two remote proxies, while the write node of three
+ * machines is killed, powered off and moved (G70).
+ */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -6,31 +9,56 @@ import type { Client } from 'pg'
 import { createRandom, testSeed } from '#core/testing/random.ts'
 import { consumeChanges, insertedIds } from '#testing/change-consumer.ts'
 import { connectTo } from '#testing/cluster-client.ts'
-import { needsCluster, startCluster } from '#testing/cluster.ts'
-import { waitForAllServing } from '#testing/convergence.ts'
+import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
-import { killWriteNode, moveWriteNode } from '#testing/faults.ts'
-import { startProxy } from '#testing/proxy.ts'
+import { needsEtcd } from '#testing/etcd.ts'
+import { signal } from '#testing/processes.ts'
+import { createProxyArgs, startRemoteProxy } from '#testing/remote-proxy.ts'
 import { runSize } from '#testing/run-size.ts'
+import {
+  comparableCluster,
+  powerOff,
+  powerOn,
+  startThreeMachines,
+  waitForFullHealth,
+  type Machine,
+} from '#testing/test-bed/machines.ts'
+import { createTestBed, enterTestBed, needsTestBed } from '#testing/test-bed/network-namespaces.ts'
 import { until } from '#testing/wait.ts'
 
-const kills = runSize({ full: 4, release: 30 })
+enterTestBed()
+
+const faults = runSize({ full: 4, release: 30 })
+const patiently = { msMax: 120_000 }
+
+async function killAgent({ cluster, node }: Machine): Promise<void> {
+  const agentPid = async () => (await cluster.status()).find(({ id }) => id === `n${node}`)?.agentPid
+  const killed = (await agentPid()) ?? assert.fail(`n${node} has no agent`)
+  signal(killed, 'SIGKILL')
+  await until('the kill is noticed', async () => (await agentPid()) !== killed)
+}
 
 test(
-  `${kills} kills lose no session, elect no second leader, and lose or repeat no event`,
-  { skip: needsCluster },
+  `${faults} kills and power-offs lose no session, elect no second leader, and lose or repeat no event`,
+  { skip: needsCluster || needsEtcd || needsTestBed, timeout: 300_000 + faults * 120_000 },
   async () => {
-    await using cluster = await startCluster({ nodes: 3 })
-    await using second = await startProxy(cluster, 'cluster')
-    await using clients = new AsyncDisposableStack()
+    await using stack = new AsyncDisposableStack()
+    const bed = createTestBed(5)
+    const machines = await startThreeMachines(bed, stack)
+    const args = await createProxyArgs(machines[0]!.cluster, 'app')
+    const proxies = await Array.fromAsync(bed.hosts.slice(3), async (host) =>
+      stack.use(await startRemoteProxy(args, host)),
+    )
+    for (const proxy of proxies) await proxy.waitFor()
+    const urls = proxies.map((proxy) => proxy.urlFor(machines[0]!.cluster))
     const random = createRandom(testSeed())
     const problems: string[] = []
     let opened = 0
     const open = async (): Promise<Client> => {
-      const client = await connectTo(opened++ % 2 === 0 ? cluster.url : second.url)
+      const client = await connectTo(urls[opened++ % 2]!)
       client.on('error', (error) => problems.push(`a session ended: ${error.message} ${Reflect.get(error, 'detail')}`))
-      return clients.adopt(client, () => client.end())
+      return stack.adopt(client, () => void client.connection.stream.destroy())
     }
     const run = { isOver: false, leaders: 0, terms: 0 }
     const repeat = async (step: () => Promise<unknown>): Promise<void> => {
@@ -44,7 +72,7 @@ test(
     const producer = await open()
     await producer.query('create table job (id int primary key, worker int)')
     await producer.query(`select pg_create_logical_replication_slot('jobs', 'test_decoding')`)
-    const consumer = clients.use(consumeChanges([cluster.url, second.url], 'jobs'))
+    const consumer = stack.use(consumeChanges(urls, 'jobs'))
     const heard: string[][] = []
     for (const listener of [await open(), await open()]) {
       const events: string[] = []
@@ -63,7 +91,7 @@ test(
         [id],
       )
       sent.push(`jobs ${id}`, 'wake ')
-      await delay(5)
+      await delay(20)
     }
 
     const candidate = async (number: number): Promise<() => Promise<void>> => {
@@ -85,18 +113,29 @@ test(
     }
 
     const loops = [produce, await candidate(1), await candidate(2), await candidate(3)].map(repeat)
-    for (let kill = 0; kill < kills && problems.length === 0; kill++) {
-      for (const fault of kill % 2 === 0 ? [killWriteNode] : [moveWriteNode, killWriteNode]) {
-        await waitForAllServing(cluster)
-        await delay(random.int(500))
-        const changes = cluster.changes.length
-        const context = { cluster, random, holdMs: 0, stop: new AbortController().signal }
-        if ((await fault.run(context)) !== undefined && fault === killWriteNode)
-          await until('the kill is noticed', () => cluster.changes.length > changes)
-        const { terms } = run
-        await until('a new leader is elected', () => run.terms > terms + 1 || problems.length > 0)
-      }
+    const observer = await open()
+    const writeNode = async (): Promise<Machine> =>
+      machines[(await observer.query('select node from allwrite.node')).rows[0].node - 1]!
+    const nextLeader = async (): Promise<void> => {
+      const { terms } = run
+      await until('a new leader is elected', () => run.terms > terms + 1 || problems.length > 0, patiently)
+      assert.deepEqual(problems, [], [...problems, ...proxies.map(({ output }) => output)].join('\n'))
     }
+    for (let fault = 0; fault < faults; fault++) {
+      if (fault % 4 >= 2) {
+        const { cluster, node } = random.pick(machines)
+        await cluster.command(['write-node', `n${node}`])
+        await nextLeader()
+      }
+      await delay(random.int(500))
+      const [machine, losesPower] = [await writeNode(), fault % 2 === 1]
+      console.log(`fault ${fault + 1}: n${machine.node} ${losesPower ? 'loses power' : 'is killed'}`)
+      await (losesPower ? powerOff(bed, machine) : killAgent(machine))
+      await nextLeader()
+      if (losesPower) await powerOn(bed, machine)
+      await waitForFullHealth(machines)
+    }
+    console.log(`${run.terms} terms, ${jobs} jobs`)
     run.isOver = true
     assert.deepEqual(problems, [])
     await Promise.all(loops)
@@ -106,12 +145,11 @@ test(
       assert.deepEqual(events, sent)
     }
     const consumed = (): number[] => insertedIds(consumer.transactions, 'job')
-    await until('the last change arrives', () => consumed().at(-1) === jobs - 1)
+    await until('the last change arrives', () => consumed().at(-1) === jobs - 1, patiently)
     assert.deepEqual(
       consumed(),
       Array.from({ length: jobs }, (_, id) => id),
     )
-    await waitForAllServing(cluster)
-    await assertAllEqual(cluster)
+    await assertAllEqual(comparableCluster(machines), patiently.msMax)
   },
 )
