@@ -46,13 +46,10 @@ export class BackendStream {
       if (kind === backendType.error && isFatal(buffer.subarray(start, end))) this.#fatal = buffer.subarray(start, end)
       else listener.frame(kind, buffer, start, end, part)
     })
-    receiveChunks(socket, (chunk) => this.#take(chunk))
+    receiveChunks(socket, (chunk) => void (this.#lost || this.#take(chunk)))
     socket.on('end', () => socket.destroy())
     socket.on('error', () => undefined)
-    socket.once('close', () => {
-      this.#lost = true
-      listener.closed()
-    })
+    socket.once('close', () => this.detach())
   }
 
   /** Processes any bytes left over from the login, and starts reading. */
@@ -98,7 +95,7 @@ export class BackendStream {
     const slices = this.#unsent
     if (slices.length === 0) return true
     this.#unsent = []
-    return this.socket.destroyed || this.#writer.writeAll(slices)
+    return this.#lost || this.socket.destroyed || this.#writer.writeAll(slices)
   }
 
   /** Calls `callback` once, when the write buffer has drained or the connection has closed. */
@@ -114,6 +111,13 @@ export class BackendStream {
   /** Closes the connection. The server then rolls back any open transaction. */
   destroy(): void {
     this.socket.destroy()
+  }
+
+  /** Counts the connection as lost, and drops its further messages. The server notices nothing until {@link destroy}. */
+  detach(): void {
+    if (this.#lost) return
+    this.#lost = true
+    this.#listener.closed()
   }
 
   #take(chunk: Buffer): void {

@@ -312,6 +312,11 @@ export class ServerConnection {
     this.#node.destroy()
   }
 
+  /** Makes the connection count as lost, but keeps its backend until {@link destroy}. */
+  detach(): void {
+    this.#node.detach()
+  }
+
   /** Calls `call` when the connection closes, or immediately if it is already closed. */
   onceClosed(call: () => void): void {
     if (this.#node.lost) call()

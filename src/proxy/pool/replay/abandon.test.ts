@@ -2,6 +2,7 @@ import { deepEqual, equal, rejects } from 'node:assert/strict'
 import { test } from 'node:test'
 import { Client } from 'pg'
 import { commandComplete, dataRow } from '../../../wire/pgwire/messages.ts'
+import { reportMessage } from '../../../wire/pgwire/report.ts'
 import type { EndpointRoutes, RouteEvent } from '../../contract.ts'
 import { openPool } from '../../testing/standalone.ts'
 import { announcement, fakeCluster, fakePool, password, type FakeSession, type Script } from '../testing/fake-node.ts'
@@ -65,6 +66,27 @@ test('a write that an unresponsive node has not committed runs on another node',
   await using run = await leaveDuring('INSERT x', silent, () => 'hang')
   equal((await run.client.query('INSERT x')).command, 'INSERT')
   deepEqual(run.fakes.cluster.ledger, ['x'])
+})
+
+test('a busy lock holder keeps its backend until its lock is parked, because the node may be running', async () => {
+  const events: string[] = []
+  const closed = Promise.withResolvers<void>()
+  await using run = await leaveDuring('INSERT x', silent, (_, { socket }) => {
+    socket.once('close', () => closed.resolve(void events.push('closed')))
+    return 'hang'
+  })
+  const { script } = run.fakes.node(1)
+  const locked = [reportMessage({ effect: 'locksChanged' }), reportMessage({ lockChange: { lock: '1:7:f', by: 1 } })]
+  run.fakes.node(1).script = (text, session) =>
+    text === 'CALL lock()' ? Buffer.concat([...locked, commandComplete('CALL')]) : script(text, session)
+  for (const number of [1, 2])
+    run.fakes.node(number).ownScript = (text) => void (/park_locks.*1:7:f/.test(text) && events.push('parked'))
+  run.client.on('error', () => undefined)
+  await run.client.query('BEGIN')
+  await run.client.query('CALL lock()')
+  await rejects(run.client.query('INSERT x'))
+  await closed.promise
+  deepEqual(events.slice(0, 2), ['parked', 'closed'])
 })
 
 test('if a node announces a response, commits and then hangs, the client gets the announced response', async () => {

@@ -12,6 +12,12 @@ import type { PooledSession } from '../session/session.ts'
 import { isOnlyCommit } from './committed.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 
+/** If the node is running, the end of the backend would give its locks to a waiter. The session closes it once they are parked. */
+function close({ server: own, carried }: PooledSession, server: ServerConnection): void {
+  if (own === server && carried.locks.possible.length > 0) server.detach()
+  else server.destroy()
+}
+
 /** Closes the connection as soon as no response can be lost. The session then recovers as from any lost connection. */
 export async function abandonConnection(session: PooledSession, server: ServerConnection): Promise<void> {
   const { request } = session.transaction
@@ -23,15 +29,15 @@ export async function abandonConnection(session: PooledSession, server: ServerCo
     return session.wake()
   }
   if (request === undefined || session.transaction.ended || !session.canLeaveServer || !server.busy)
-    return server.destroy()
+    return close(session, server)
   // The pool can build the response to a COMMIT itself, so waiting for it would only delay the failover.
-  if (isOnlyCommit(request, session)) return server.destroy()
+  if (isOnlyCommit(request, session)) return close(session, server)
   // If the session continued now, it could create state that cannot be moved to another node.
   server.setFencing(true)
   const count = await session.context.outcome(server)
   const hasCommitted = count !== undefined && count > session.transaction.countedBefore
-  if (!hasCommitted || server.announced(count)) return server.destroy()
+  if (!hasCommitted || server.announced(count)) return close(session, server)
   // If the response arrives, the session releases the connection, and the pool closes it.
   server.setFencing(false)
-  setTimeout(() => server.destroy(), committedResponseMsMax).unref()
+  setTimeout(() => close(session, server), committedResponseMsMax).unref()
 }
