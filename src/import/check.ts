@@ -248,6 +248,21 @@ async function checkContents(move: Move): Promise<Finding[]> {
   return findings
 }
 
+/** The import copies `cron.job`, and the source runs those jobs until the cutover. */
+async function checkJobs({ source, plan }: Move, home: Connection): Promise<Finding[]> {
+  const extensions = await namesOf(source, 'SELECT extname FROM pg_extension WHERE extname <> ALL ($1)', [
+    plan.selection.excludedExtensions,
+  ])
+  const [launches] = await namesOf(home, `SELECT current_setting('cron.launch_active_jobs')::boolean`)
+  return when(
+    extensions.includes('pg_cron') && launches === 'true',
+    error(
+      'the jobs of pg_cron would run on both the source and the cluster',
+      'Use "allwrite config set" to turn cron.launch_active_jobs off until the cutover.',
+    ),
+  )
+}
+
 async function checkDatabase(move: Move, home: Connection): Promise<Finding[]> {
   const { context, database, plan } = move
   const theirs = await readLocale(move.source, database.source)
@@ -273,6 +288,7 @@ async function checkDatabase(move: Move, home: Connection): Promise<Finding[]> {
           ),
     ),
     ...privileges,
+    ...(await checkJobs(move, home)),
     ...(await checkContents(move)),
     // pg_dump fails without the privileges.
     ...(privileges.length > 0 ? [] : await runTrial(move, home, ours)),
