@@ -282,7 +282,9 @@ test('machines: machines join, one is removed, and the last survivor is recovere
   const { cluster } = await urls()
   const anywhere = 'db1.example.com:15432,db2.example.com:15432,db3.example.com:15432'
   const url = cluster.replace(/@.*/, `@${anywhere}/postgres?connect_timeout=3`)
-  assert.match(await type(`psql '${url}' -c 'select balance from accounts where id = 42'`), / 7\n/)
+  // The first login on a new machine opens its database, which can outlast that timeout on a busy host.
+  const select = (): Promise<string> => type(`psql '${url}' -c 'select balance from accounts where id = 42'`)
+  assert.match(await select().catch(select), / 7\n/)
   await machines[0]?.end()
   await type('allwrite remove m2 --for-good')
   assert.doesNotMatch(await type('allwrite status'), /m2 /)
