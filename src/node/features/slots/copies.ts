@@ -22,7 +22,7 @@ const samplesMax = 1_024
 
 const listSql = `SELECT s.slot_name::text AS name, s.confirmed_flush_lsn::text AS confirmed,
     CASE WHEN d.datname = current_database() THEN ${firstDatabase} ELSE s.datoid END::text AS database,
-    (pg_current_wal_insert_lsn() - s.restart_lsn)::text AS retained
+    CASE WHEN s.restart_lsn IS NOT NULL THEN pg_current_wal_insert_lsn() - s.confirmed_flush_lsn END::text AS retained
   FROM pg_get_replication_slots() s JOIN pg_database d ON d.oid = s.datoid
  WHERE NOT s.temporary AND s.slot_name ~ '^${slotCopyPrefix}[0-9a-f]+_[0-9]+$'`
 
@@ -34,7 +34,10 @@ export interface Copy {
   readonly from: bigint
   /** The server's own LSN. */
   readonly confirmed: bigint
-  /** Infinite if the server has invalidated the copy. */
+  /**
+   * The WAL after `confirmed`, or infinite if the server has invalidated the copy. A slot also keeps WAL before that, for open
+   * transactions and until the server logs its next snapshot. That does not count, because no consumer can prevent it.
+   */
   readonly retainedBytes: number
 }
 
