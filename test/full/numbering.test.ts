@@ -83,6 +83,23 @@ test('values are also consecutive inside explicit transactions, on whichever nod
   assert.deepEqual(await idsOf('member'), upTo(14))
 })
 
+test('a migration on any node continues the values that its event trigger allocates', async (context) => {
+  const run = (turn: number, sql: string) => step(urlOf(turn), (client) => client.query(sql))
+  await run(
+    0,
+    `create table ddl_log (id serial primary key);
+     create function log_ddl() returns event_trigger language plpgsql as $$ begin insert into public.ddl_log default values; end $$;
+     create event trigger log_ddl on ddl_command_end when tag in ('CREATE VIEW') execute function log_ddl()`,
+  )
+  context.after(() => run(0, 'drop event trigger log_ddl'))
+  for (const turn of upTo(3)) {
+    await step(urlOf(turn), async (client) => {
+      for (const sql of ['begin', `create view logged${turn} as select`, 'commit']) await client.query(sql)
+    })
+  }
+  assert.deepEqual(await idsOf('ddl_log'), upTo(3))
+})
+
 test('concurrent sessions on all nodes get no duplicate value and no serialization failure', async () => {
   await step(cluster.urlOf(1), (client) => client.query('create table busy (id serial primary key, node int)'))
   await assertAllEqual(cluster)

@@ -8,8 +8,10 @@
  */
 import type { ClientInput } from '../../login/client-input.ts'
 import type { Conflict, TableReservation } from '../contract.ts'
+import type { HookLists } from '../util/hooks.ts'
 import type { Channel, RoundTripResult } from './backend/channel.ts'
 import type { SettingsCache } from './backend/settings-cache.ts'
+import type { SessionHooks } from './hooks.ts'
 import type { BufferedOutput } from './protocol/output-buffer.ts'
 import type { SessionOptions } from './session-options.ts'
 import type { EndResult, Transaction, TransactionState } from './transaction/state.ts'
@@ -21,6 +23,7 @@ export interface SessionHandle {
     'nodeApi' | 'user' | 'log' | 'journalSecret' | 'classify' | 'catalogFacts' | 'catalogState' | 'schemaChangedAt'
   >
   readonly backendPid: number
+  readonly hooks: Pick<HookLists<SessionHooks>, 'remedyOf'>
   readonly state: TransactionState
   readonly work: Transaction
   readonly reservation: TableReservation

@@ -67,7 +67,8 @@ export async function commitDdl(session: SessionHandle, step: Step): Promise<Rou
       const result = await attempt(session, step)
       if (!('kind' in result)) return result.value
       const error = await commitErrorOrRetry(session, result, tries)
-      if (error !== undefined || result.kind === 'error') return error
+      if (error !== undefined) return error
+      if (result.kind === 'error') continue
       const lost = { schemaChange: true, triedMs: performance.now() - since }
       await reservation.recordConflict(result.conflict, new AbortController().signal, lost)
     }

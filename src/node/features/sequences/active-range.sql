@@ -96,7 +96,9 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = 
       SELECT coalesce(found[1], found[3], found[4], '*' || found[2], '@everySequence@') AS name
         FROM (SELECT p.prosrc, p.pronamespace FROM pg_proc p WHERE p.proname = part[cardinality(part)] AND p.oid >= 16384
               UNION ALL SELECT p.prosrc, p.pronamespace FROM pg_trigger t JOIN pg_proc p ON p.oid = t.tgfoid
-               WHERE t.tgrelid = ANY (allwrite.relations_named(part, path)) AND NOT t.tgisinternal) code, regexp_matches(code.prosrc COLLATE "default", $pattern$@allocationPattern@$pattern$, 'gi') AS found
+               WHERE t.tgrelid = ANY (allwrite.relations_named(part, path)) AND NOT t.tgisinternal
+              UNION ALL SELECT p.prosrc, p.pronamespace FROM pg_event_trigger e JOIN pg_proc p ON p.oid = e.evtfoid
+               WHERE r.name = '@eventTriggers@') code, regexp_matches(code.prosrc COLLATE "default", $pattern$@allocationPattern@$pattern$, 'gi') AS found
        WHERE code.pronamespace <> 'allwrite'::regnamespace
       UNION ALL SELECT format('%I.%I', s.nspname, seen.relname) COLLATE "default"
         FROM pg_class c JOIN pg_rewrite w ON w.ev_class = c.oid JOIN pg_depend d ON d.classid = 'pg_rewrite'::regclass AND d.objid = w.oid

@@ -15,6 +15,9 @@ import type { ClassifiedStatement } from '../../feature-api.ts'
 /** Stands for the names of all sequences. */
 export const everySequence = '*every sequence'
 
+/** Stands for the functions of all event triggers. */
+export const eventTriggers = '*event triggers'
+
 const dialects = {
   javascript: { letter: String.raw`[\p{L}_]`, inside: String.raw`[\p{L}\p{N}_$]` },
   postgresql: { letter: '[[:alpha:]_]', inside: '[[:alnum:]_$]' },
@@ -100,6 +103,7 @@ export const findAllocatingNames = (statement: ClassifiedStatement | undefined):
       inserting.test(statement.text.slice(0, charactersMax))
     names = may ? read(statement.text) : none
     if (mayScanSequences(statement)) names = [...names, ...readFromItems(statement.text)]
+    if (statement.kind === 'write' && statement.ddl) names = [...names, eventTriggers]
     known.set(statement, names)
   }
   return names

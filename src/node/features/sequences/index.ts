@@ -7,7 +7,7 @@
 import { AllwriteError, assert } from '../../../core/errors.ts'
 import type { DatabaseId, Position } from '../../../core/ids.ts'
 import { SharedNumbers } from '../../../threads/shared-numbers.ts'
-import { allocationPattern, everySequence, fromItemPattern } from './allocation-scan.ts'
+import { allocationPattern, eventTriggers, everySequence, fromItemPattern } from './allocation-scan.ts'
 import { RangeSwitches } from './range-switches.ts'
 import { createSequenceLeaser, exhaustedSequence, pollIntervalMs } from './leases.ts'
 import { createActiveRanges, sequenceTable } from './active-range.ts'
@@ -204,6 +204,7 @@ export const sequences: Feature = {
     sqlFile('features/sequences/active-range.sql', {
       aboutOrder: orderUpcall,
       allocationPattern: allocationPattern('postgresql'),
+      eventTriggers,
       everySequence,
     }),
     sqlFile('features/sequences/setval.sql', { aboutSetval: setvalUpcall }),

@@ -9,6 +9,7 @@ import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { conflictError } from '../protocol/errors.ts'
 import { ClientGone } from '../protocol/copy.ts'
 import type { SessionHandle } from '../handle.ts'
+import { firstResult } from '../../util/hooks.ts'
 import { retriesMax } from './retry.ts'
 import type { Failure } from './state.ts'
 
@@ -18,7 +19,7 @@ export const errorOf = ({ message, sqlState, detail, hint }: ErrorFields): Allwr
 
 /**
  * Returns the error to report for a failed commit. Returns undefined if the caller may retry, after this node has
- * applied the winning record.
+ * applied the winning record or the error's remedy.
  * @param tries the number of attempts so far
  */
 export async function commitErrorOrRetry(
@@ -26,7 +27,10 @@ export async function commitErrorOrRetry(
   failure: Failure,
   tries: number,
 ): Promise<AllwriteError | undefined> {
-  if (failure.kind === 'error') return errorOf(failure.fields)
+  if (failure.kind === 'error') {
+    const remedy = tries < retriesMax ? firstResult(session.hooks.remedyOf, failure.fields) : undefined
+    return (await remedy?.()) === true ? undefined : errorOf(failure.fields)
+  }
   const { conflict } = failure
   if (tries >= retriesMax) return conflictError(conflict)
   if (conflict.position !== undefined) await session.options.nodeApi.whenApplied(conflict.position)
