@@ -34,6 +34,7 @@ const goBackIn = async (database: Database, server: RunningNode['server'], to: P
       pid,
       end: nothing,
       connection: undefined,
+      isInterrupted: () => false,
       admitExternalCall: () => Promise.resolve(undefined),
       handleCommitStep: () => Promise.resolve(false),
     })

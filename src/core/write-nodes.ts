@@ -67,7 +67,7 @@ export const handoverMsMax = 3_000
 export const lockLeaseMs = 12_000
 /** Takes the place of a node as the holder of a lock or a process ID, while a pool takes the session to another node (ADR 119). */
 export const parkedHolder = 0
-/** The same for the sessions of a failed node, until their pool has parked them. */
+/** The same for the sessions of a failed node or connection, until their pool has parked them. */
 export const orphanHolder = -1
 /** How long a pool may take to move one session's state to another node, in ms. */
 export const sessionMoveMsMax = 30_000

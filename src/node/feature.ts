@@ -282,6 +282,8 @@ export interface UpcallSource {
   readonly end: () => void
   /** The ID of a pool's connection whose commits are counted (ADR 29). */
   readonly connection: string | undefined
+  /** Returns true if the session may outlive its backend. That is known before the server releases the backend's locks. */
+  readonly isInterrupted: () => boolean
   /** Records a call to an external service, or resolves to the error that forbids it (session/transaction/external-calls.ts). */
   readonly admitExternalCall: (call: string, repeatable: boolean) => Promise<AllwriteError | undefined>
 }

@@ -1,6 +1,6 @@
 /**
  * Runs a leader election, a job queue with listeners and a change consumer through two remote proxies, while the write node of three
- * machines is killed, powered off and moved (G70).
+ * machines is killed, powered off and moved, and its link breaks (G70).
  */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
@@ -13,7 +13,7 @@ import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
 import { needsEtcd } from '#testing/etcd.ts'
-import { signal } from '#testing/processes.ts'
+import { processesOf, signal } from '#testing/processes.ts'
 import { createProxyArgs, startRemoteProxy } from '#testing/remote-proxy.ts'
 import { runSize } from '#testing/run-size.ts'
 import {
@@ -37,6 +37,11 @@ async function killAgent({ cluster, node }: Machine): Promise<void> {
   const killed = (await agentPid()) ?? assert.fail(`n${node} has no agent`)
   signal(killed, 'SIGKILL')
   await until('the kill is noticed', async () => (await agentPid()) !== killed)
+}
+
+/** Closes the proxies' connections to a node that keeps running. */
+function killLink({ cluster }: Machine): void {
+  for (const { pid, command } of processesOf(cluster.dir)) if (command.includes('main/link.js')) signal(pid, 'SIGKILL')
 }
 
 test(
@@ -126,6 +131,10 @@ test(
         const { cluster, node } = random.pick(machines)
         await cluster.command(['write-node', `n${node}`])
         await nextLeader()
+      } else if (fault % 4 === 1) {
+        killLink(await writeNode())
+        await nextLeader()
+        await waitForFullHealth(machines)
       }
       await delay(random.int(500))
       const [machine, losesPower] = [await writeNode(), fault % 2 === 1]

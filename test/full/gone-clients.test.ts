@@ -80,9 +80,22 @@ test('the lock of a client that dies is free at once', options, async (context) 
   await assertFreed(context, granted, () => holder.connection.stream.destroy())
 })
 
-test('the locks of a proxy that is killed are free at once', options, async (context) => {
+test('the locks of a proxy that is killed are soon free', options, async (context) => {
   const { granted } = await contend(m(1).cluster.url)
   await assertFreed(context, granted, () => pidsOf(m(1), /main\/proxy\.js/).map((pid) => signal(pid, 'SIGKILL')))
+})
+
+test('a holder keeps its lock and its PID if the link to its running node breaks', options, async () => {
+  await makeWriteNode(m(3))
+  const contest = await contend(m(1).cluster.url)
+  const pid = async () => (await contest.holder.query('select pg_backend_pid()')).rows
+  const before = await pid()
+  const links = pidsOf(m(3), /main\/link\.js/)
+  assert.notDeepEqual(links, [])
+  for (const pid of links) signal(pid, 'SIGKILL')
+  await runFor(4_000)
+  assert.deepEqual(await pid(), before)
+  await assertKept(contest)
 })
 
 for (const [writer, where] of [
@@ -130,7 +143,7 @@ test('a holder keeps its lock while its whole machine stalls, or reaches only on
 })
 
 test(
-  'the locks of a remote proxy are free at once if it is killed, and after its lease if its host loses power',
+  'the locks of a remote proxy are soon free if it is killed, and after its lease if its host loses power',
   options,
   async (context) => {
     const args = await createProxyArgs(m(1).cluster, 'app')

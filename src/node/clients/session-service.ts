@@ -72,6 +72,7 @@ export const createSessionService = (
     pid,
     end: () => control.notify('command', 'end'),
     connection: request.pooled || undefined,
+    isInterrupted: () => status.isInterrupted,
     handleCommitStep: (words) => control.call('handleCommitStep', upcall, words),
     admitExternalCall: (call, repeatable) => control.call('admitExternalCall', upcall, call, repeatable),
   })

@@ -45,8 +45,8 @@ export interface LeaseKind {
   readonly holdersSql: string
   /** Returns the number of consecutive polls without a new heartbeat after which a holder's lease expires. */
   readonly missedMax: (node: number) => number
-  /** Deletes a node's lease, unless its heartbeat has changed. */
-  readonly expire: (run: RunInTransaction, node: number, heartbeat: string) => Promise<unknown>
+  /** Deletes those of a node's leases that still have one of these heartbeats. */
+  readonly expire: (run: RunInTransaction, node: number, heartbeats: readonly string[]) => Promise<unknown>
 }
 
 export type RunInTransaction = (sql: string, values: unknown[]) => Promise<pg.QueryResult<Record<string, string>>>
@@ -65,12 +65,12 @@ export const watchLeases = (
   let missed = new Map<string, number>()
   let changed = true
 
-  const expire = async (node: number, heartbeat: string): Promise<void> => {
+  const expire = async (node: number, heartbeats: readonly string[]): Promise<void> => {
     const { internal } = await services.open()
     try {
       await internal.attempt(
         (inTransaction) =>
-          kind.expire((sql, values) => inTransaction((client) => client.query(sql, values)), node, heartbeat),
+          kind.expire((sql, values) => inTransaction((client) => client.query(sql, values)), node, heartbeats),
         [{ keys: services.fenceOf(node).changes, names: kind.table, refusal: () => undefined }],
       )
     } catch (error) {
@@ -84,12 +84,14 @@ export const watchLeases = (
     else await services.whenApplied(services.changes.at)
     const before = missed
     missed = new Map()
+    const due = new Map<number, string[]>()
     for (const row of await services.query(kind.holdersSql, [services.node])) {
       const [node, heartbeat] = [Number(row['node']), row['heartbeat'] ?? '0']
       const polls = (before.get(`${node} ${heartbeat}`) ?? -1) + 1
       missed.set(`${node} ${heartbeat}`, polls)
-      if (polls >= kind.missedMax(node)) await expire(node, heartbeat)
+      if (polls >= kind.missedMax(node)) due.getOrInsert(node, []).push(heartbeat)
     }
+    for (const [node, heartbeats] of due) await expire(node, heartbeats)
   }
   const isNeeded = (): boolean => changed || missed.size > 0
   const poller = createPoller({ after: services.after, intervalMs: heartbeatMs, isNeeded, poll, onError })

@@ -657,6 +657,10 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
     this.bruteForce.idle()
   }
 
+  closing(): void {
+    this.options.status?.markClosing()
+  }
+
   /** Called when the backend has exited, which releases its locks. */
   closed(fatal: Buffer | undefined): void {
     this.fatal = fatal

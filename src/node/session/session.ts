@@ -197,7 +197,8 @@ class ClientSession implements Session, FastPathHost {
     const core = this.#core
     while (!core.channel.lost && !core.stateLost && !core.ended) {
       const frame = core.input.take()
-      if (frame ? frame.type === type.terminate : core.input.exhausted) return
+      if (frame?.type === type.terminate) return core.options.status?.markDismissed()
+      if (frame === undefined && core.input.exhausted) return
       if (this.#departure?.isDue(frame)) return
       const open = core.state === 'idle' ? undefined : core.work
       await (frame ? this.#handleRequest(frame) : this.#fastPath.serveUntilWoken())

@@ -17,6 +17,8 @@ const names = [
   'writingSince',
   'isTerminated',
   'isEvicted',
+  'isClosing',
+  'isDismissed',
 ] as const
 type Name = (typeof names)[number]
 
@@ -104,6 +106,21 @@ export class SharedStatus {
 
   set isEvicted(isEvicted: boolean) {
     this.#numbers.set('isEvicted', Number(isEvicted))
+  }
+
+  /** Call it before the agent closes or terminates the backend. */
+  markClosing(): void {
+    this.#numbers.set('isClosing', 1)
+  }
+
+  /** Call it when the client has sent Terminate. */
+  markDismissed(): void {
+    this.#numbers.set('isDismissed', 1)
+  }
+
+  /** True if the backend ends although neither its client nor a user has asked for that. A pool then continues the session (ADR 119). */
+  get isInterrupted(): boolean {
+    return this.#numbers.get('isClosing') === 1 && this.#numbers.get('isDismissed') === 0 && !this.isTerminated
   }
 
   #getOptional(name: Name): number | undefined {

@@ -108,8 +108,9 @@ export class BackendStream {
     this.socket.on('drain', done).on('close', done)
   }
 
-  /** Closes the connection. The server then rolls back any open transaction. */
-  destroy(): void {
+  /** Closes the connection. The server then rolls back any open transaction. @param last sent if the socket takes it at once */
+  destroy(last?: Buffer): void {
+    if (last && this.socket.writable) this.#writer.writeAll([last])
     this.socket.destroy()
   }
 

@@ -124,7 +124,10 @@ const optionsOf = (
     // reports when it has completed.
     cancelBackend: () => node.call('cancelBackend', pid),
     passCancel: () => passCancel({ path: options.socketPath }, pid, start.backendSecret),
-    terminateBackend: () => node.call('terminateBackend', pid),
+    terminateBackend() {
+      status.markClosing()
+      return node.call('terminateBackend', pid)
+    },
     crashSignal: (sql) =>
       node.call('findCrash').then((crash) => (crash && isCausedBy(crash, pid, sql) ? crash.signal : undefined)),
     isServerReady: () => node.call('isServerReady'),

@@ -34,7 +34,7 @@ import { createLockCache } from './lock-cache.ts'
 import { createLockRows, lockLeases, type LockRows, type LockStates } from './lock-rows.ts'
 import { createLockSession, type LockHolder, type LockSessionOptions } from './lock-session.ts'
 import { freeLock } from './lock-state.ts'
-import { takeOverLocks } from './takeover.ts'
+import { orphanInterrupted, takeOverLocks } from './takeover.ts'
 import { createLockWaitMonitor } from './wait-monitor.ts'
 import { createRounds, unusedLockRetentionMs } from './rounds.ts'
 
@@ -88,7 +88,13 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
   const onMore = (): void => void (again = true)
 
   const isOpen = (connection: string): boolean => holders.values().some((one) => one.connection === connection)
-  const rounds = createRounds({ ...options, locks, onMore, isOpen })
+  const rounds = createRounds({
+    ...options,
+    locks,
+    onMore,
+    isOpen,
+    orphanInterrupted: (rows) => orphanInterrupted(rows, locks, holders, node),
+  })
   const monitor = createLockWaitMonitor({
     node,
     locks: locks.all,

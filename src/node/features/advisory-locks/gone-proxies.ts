@@ -17,7 +17,7 @@ import { passLock, unlist, type Listing, type LockState } from './lock-state.ts'
 
 export interface GoneProxiesOptions extends Pick<LeaseServices, 'fenceOf'> {
   readonly locks: LockCache
-  readonly holders: ReadonlySet<LockHolder>
+  readonly holders: Set<LockHolder>
   /** Returns true if another node is down or unresponsive. */
   readonly hasFailed: (node: number) => boolean
   readonly inRound: (step: (rows: LockRows) => Promise<void>) => Promise<void>
@@ -44,7 +44,8 @@ export function createGoneProxyRelease(options: GoneProxiesOptions): (machines: 
   return (machines) => {
     const isGone = ({ connection }: Pick<LockHolder, 'connection'>): boolean =>
       connection !== undefined && machines.includes(machineOfConnection(connection))
-    for (const holder of holders) if (isGone(holder)) holder.end()
+    // Their locks need not wait for the pool.
+    for (const holder of holders) if (isGone(holder) && holders.delete(holder)) holder.end()
     const listings = [...locks.all.values()]
       .flatMap(({ requests, probing, state }) => (requests.size > 0 || probing ? state.listings : []))
       .filter((listing) => isGone(listing) && listing.node > parkedHolder && hasFailed(listing.node))

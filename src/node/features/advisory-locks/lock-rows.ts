@@ -165,12 +165,12 @@ const move = async (run: Run, moves: ReadonlyMap<LockId, LockUpdate>, seemFree: 
 /** Identifies one grant of a lock. */
 const grantSql = `concat_ws(' ', space, key, state ->> 'turn')`
 
-/** @param grant if given, the node loses only that one */
-const removeNode = (run: Run, node: number, grant?: string): Promise<LockStates> =>
+/** @param grants if given, the node loses only those */
+const removeNode = (run: Run, node: number, grants?: readonly string[]): Promise<LockStates> =>
   change(
     run,
-    `${concernsSql} AND ($2::text IS NULL OR ${grantSql} = $2)`,
-    [node, grant ?? null],
+    `${concernsSql} AND ($2::text[] IS NULL OR ${grantSql} = ANY ($2))`,
+    [node, grants ?? null],
     (found) => new Map([...found].map(([id, state]) => [id, removeDeadNode(state, node)])),
   )
 
@@ -180,20 +180,21 @@ const removeNode = (run: Run, node: number, grant?: string): Promise<LockStates>
  */
 const awaitedHoldersSql = `SELECT h.node, concat_ws(' ', b.beats, ${grantSql}) AS heartbeat
   FROM ${lockTable} l CROSS JOIN jsonb_array_elements_text(l.state -> 'holders') h (node)
-  LEFT JOIN allwrite.lock_beat b ON b.node = h.node::int4 AND b.node <> ${parkedHolder}
+  LEFT JOIN allwrite.lock_beat b ON b.node = h.node::int4 AND b.node > ${parkedHolder}
  WHERE h.node::int4 <= ${parkedHolder}
     OR l.waited AND l.state -> 'waiting' @> jsonb_build_array(jsonb_build_object('node', $1::int4)) AND h.node::int4 <> $1`
 
-/** The leases of the locks that `waiter` waits for. If one expires, its holder loses all of its locks. Each parked lock has its own. */
+/** The leases of the locks that `waiter` waits for. If one expires, its holder loses all of its locks. Each parked or orphaned lock has its own. */
 export const lockLeases = (waiter: number): LeaseKind => ({
   table: lockTable,
   holdersSql: awaitedHoldersSql,
   missedMax: (holder) => (holder === orphanHolder ? 1 : lockLeaseMs / heartbeatMs),
-  async expire(runInTransaction, node, heartbeat) {
+  async expire(runInTransaction, node, heartbeats) {
     const run: Run = async (sql, values) => (await runInTransaction(sql, [...values])).rows
-    if (node === parkedHolder) return void (await removeNode(run, node, heartbeat))
+    if (node <= parkedHolder) return void (await removeNode(run, node, heartbeats))
     const awaited = await run(awaitedHoldersSql, [waiter])
-    if (!awaited.some((row) => Number(row['node']) === node && row['heartbeat'] === heartbeat)) return
+    const silent = new Set(heartbeats)
+    if (!awaited.some((row) => Number(row['node']) === node && silent.has(row['heartbeat'] ?? ''))) return
     // This write conflicts with a heartbeat that is still in flight.
     await run(heartbeatSql, [node])
     await removeNode(run, node)

@@ -52,7 +52,7 @@ export interface LockSessionOptions {
 }
 
 /** A session that has requested a lock. */
-export type LockHolder = Pick<UpcallSource, 'end' | 'connection'>
+export type LockHolder = Pick<UpcallSource, 'end' | 'connection' | 'isInterrupted'>
 
 const lostLocks = (): AllwriteError =>
   new AllwriteError('unavailable', 'terminating connection because its advisory locks were lost', {
@@ -63,14 +63,14 @@ const lostLocks = (): AllwriteError =>
 
 /**
  * Creates the handler for one session's advisory lock upcalls.
- * @param holders this session is added on its first request
+ * @param holders this session is added on its first request. If it is interrupted, it stays until a round has orphaned its locks.
  */
 export const createLockSession = (
   { locks, fence, now, after, open, kick, ...options }: LockSessionOptions,
   holders: Set<LockHolder>,
-  { pid, end, connection }: Pick<UpcallSource, 'pid' | 'end' | 'connection'>,
+  { pid, end, connection, isInterrupted }: LockHolder & Pick<UpcallSource, 'pid'>,
 ): SessionUpcalls => {
-  const holder = { end, connection }
+  const holder = { end, connection, isInterrupted }
   let conditions: readonly Condition[] = []
   /** Cleans up after the current upcall. */
   let forget: (() => void) | undefined
@@ -177,7 +177,8 @@ export const createLockSession = (
     },
     closed() {
       tracker.end()
-      holders.delete(holder)
+      if (holders.has(holder) && isInterrupted()) kick()
+      else holders.delete(holder)
     },
     get conditions() {
       return conditions

@@ -33,7 +33,14 @@ async function answersTo(shared: boolean, waiting: NodeLockRequest[]): Promise<b
     move: (moves) => Promise.resolve(new Map([[id, applyLockUpdate(lock.state, moves.get(id)!)]])),
   }
   const services = { changes: { at: 0 } as KeyChanges, whenApplied: () => Promise.resolve(), onMore: () => undefined }
-  await createRounds({ node, locks, now, isOpen: () => true, ...services }).exchange(rows as LockRows)
+  await createRounds({
+    node,
+    locks,
+    now,
+    isOpen: () => true,
+    orphanInterrupted: () => Promise.resolve(false),
+    ...services,
+  }).exchange(rows as LockRows)
   return answers
 }
 

@@ -34,6 +34,8 @@ export interface RoundsOptions {
   readonly whenApplied: (position: Position) => Promise<void>
   readonly now: () => number
   readonly isOpen: NonNullable<LockUpdate['isOpen']>
+  /** See takeover.ts. */
+  readonly orphanInterrupted: (rows: LockRows) => Promise<boolean>
   /** Requests another round. */
   readonly onMore: () => void
 }
@@ -147,7 +149,9 @@ export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOp
     async exchange(rows) {
       await lookUp(rows)
       const moves = await movesOf(rows)
-      if (moves.size > 0) await applyMoves(rows, moves)
+      // The moves may reflect the exit of a backend, which is marked as interrupted before that.
+      if (await options.orphanInterrupted(rows)) options.onMore()
+      else if (moves.size > 0) await applyMoves(rows, moves)
     },
     async releaseUnused(rows) {
       const unused: LockId[] = []

@@ -9,8 +9,10 @@
  *
  * @module
  */
+import { orphanHolder } from '../../../core/write-nodes.ts'
 import type { LockCache } from './lock-cache.ts'
 import type { LockId, LockRows } from './lock-rows.ts'
+import type { LockHolder } from './lock-session.ts'
 import { passLock, unlist, type Destination, type Listing, type LockState } from './lock-state.ts'
 
 export interface LockClaim {
@@ -58,4 +60,25 @@ export async function takeOverLocks(
         passed.add(nameOf(id, listing))
   }
   return claims.every(({ locks }) => locks.isSubsetOf(passed))
+}
+
+/**
+ * Leaves the locks of the interrupted sessions to their pools, as after a failure of this node. Otherwise a waiter could remove their
+ * listings before the pools park them. Returns false if there is no such session.
+ */
+export async function orphanInterrupted(
+  rows: Pick<LockRows, 'changeListed'>,
+  cache: LockCache,
+  holders: Set<LockHolder>,
+  node: number,
+): Promise<boolean> {
+  const interrupted = holders.values().filter((holder) => holder.isInterrupted() && holders.delete(holder))
+  const connections = new Set(interrupted.flatMap(({ connection }) => (connection === undefined ? [] : [connection])))
+  if (connections.size === 0) return false
+  const isSelected = (listing: Listing): boolean => listing.node === node && connections.has(listing.connection)
+  const states = await rows.changeListed([...connections], (_, state) =>
+    passLock(state, isSelected, { node: orphanHolder }),
+  )
+  for (const [id, state] of states) cache.update(cache.of(id), state)
+  return true
 }

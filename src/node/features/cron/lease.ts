@@ -36,7 +36,7 @@ export const runLeases = ({ node: own, hasFailed }: NodeServices): LeaseKind => 
   table: stateTable,
   holdersSql,
   missedMax: (node) => (hasFailed(nodeId(node)) ? failedPollsMax : lockLeaseMs / heartbeatMs),
-  async expire(run, node, heartbeat) {
+  async expire(run, node, [heartbeat]) {
     const { rows } = await run(holdersSql, [own])
     if (!rows.some((row) => row['node'] === String(node) && row['heartbeat'] === heartbeat)) return
     // A heartbeat that is in flight wins the conflict with this write.

@@ -47,7 +47,7 @@ export interface PidRegistryOptions extends LeaseServices {
   readonly onTaken: () => void
 }
 
-interface Holder extends Pick<UpcallSource, 'end' | 'connection'> {
+interface Holder extends Pick<UpcallSource, 'end' | 'connection' | 'isInterrupted'> {
   readonly backend: number
   /** Set while the session has a row. */
   pid?: number | undefined
@@ -79,7 +79,7 @@ export class PidRegistry {
   /** The registered sessions, by PID. */
   readonly #holders = new Map<number, Holder>()
   readonly #waiters: Waiter[] = []
-  readonly #ended = new Set<number>()
+  readonly #ended = new Map<number, Holder>()
   #closed = false
   #writing = false
   #stopBeating: (() => void) | undefined
@@ -97,9 +97,9 @@ export class PidRegistry {
   }
 
   /** Creates the upcall handler for a session, which is ended if other nodes presume it dead. */
-  enter({ pid: backend, end, connection }: UpcallSource): SessionUpcalls {
+  enter({ pid: backend, end, connection, isInterrupted }: UpcallSource): SessionUpcalls {
     const { open, node, fenceOf } = this.#options
-    const holder: Holder = { backend, end, connection, isMovable: false, skipped: 0, isClosed: false }
+    const holder: Holder = { backend, end, connection, isInterrupted, isMovable: false, skipped: 0, isClosed: false }
     const tracker = createUpcallTracker({ open, onLost: this.#lost, onOver: () => undefined })
     let conditions: readonly Condition[] = []
     const ask = async (asked: UpcallRequest): Promise<void> => {
@@ -136,7 +136,7 @@ export class PidRegistry {
 
   /** Releases the rows that this node's earlier incarnations left. */
   async releaseStaleRows(): Promise<void> {
-    await this.#run(releaseSql, [this.#options.node])
+    await this.#run(releaseSql, [this.#options.node, null])
   }
 
   close(): void {
@@ -201,7 +201,7 @@ export class PidRegistry {
     // The session may have resumed on another backend of this node.
     if (this.#holders.get(pid) !== holder) return
     this.#holders.delete(pid)
-    this.#ended.add(pid)
+    this.#ended.set(pid, holder)
     this.#writeLater()
   }
 
@@ -209,8 +209,12 @@ export class PidRegistry {
   async #register(holders: readonly Holder[]): Promise<void> {
     const { node, pids, mayMove } = this.#options
     const wanted = new Map(holders.map((holder) => [pids.clusterPid(holder.backend, holder.skipped), holder]))
-    const gone = [...this.#ended].filter((pid) => !wanted.has(pid))
+    const ended = [...this.#ended].filter(([pid]) => !wanted.has(pid))
+    const pidsOf = (mayResume: boolean): number[] =>
+      ended.flatMap(([pid, holder]) => ((holder.isMovable && holder.isInterrupted()) === mayResume ? pid : []))
+    const [interrupted, gone] = [pidsOf(true), pidsOf(false)]
     this.#ended.clear()
+    if (interrupted.length > 0) await this.#run(releaseSql, [node, interrupted])
     if (wanted.size + gone.length === 0) return
     const hasSignal = mayMove()
     const backends = Array.from(wanted.values(), ({ backend }) => backend)

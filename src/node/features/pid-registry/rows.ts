@@ -10,7 +10,7 @@ export const pidRegistryTable = 'allwrite.living_session'
 
 /** The number of consecutive polls without a heartbeat that is tolerated. An expired node loses its registered sessions. */
 const missedPollsMax = 8
-/** The same for the sessions of a node that has restarted. A pool parks them as soon as it has lost their connections. */
+/** The same for the sessions of a node that has restarted or interrupted them. A pool parks them as soon as it has lost their connections. */
 const orphanPollsMax = 2
 
 /**
@@ -40,26 +40,28 @@ export const beatSql = `INSERT INTO allwrite.lock_beat AS b VALUES ($1, 1) ON CO
 
 export const hadSessionsSql = `SELECT FROM ${pidRegistryTable} WHERE node = $1 LIMIT 1`
 
-/** Leaves a node's pooled sessions to their pools, and deletes its others. */
-export const releaseSql = `WITH ended AS (DELETE FROM ${pidRegistryTable} l WHERE node = $1 AND coalesce(${connectionSql}, '') = '')
-  UPDATE ${pidRegistryTable} l SET node = ${orphanHolder} WHERE node = $1 AND ${connectionSql} <> ''`
+const releasedSql = `node = $1 AND ($2::int4[] IS NULL OR pid = ANY ($2))`
+
+/** Leaves the pooled sessions of node $1 to their pools, and deletes its others. If $2 is not null, it selects the PIDs. */
+export const releaseSql = `WITH ended AS (DELETE FROM ${pidRegistryTable} l WHERE ${releasedSql} AND coalesce(${connectionSql}, '') = '')
+  UPDATE ${pidRegistryTable} l SET node = ${orphanHolder} WHERE ${releasedSql} AND ${connectionSql} <> ''`
 
 /** Each parked or orphaned session has a lease of its own. Parking it again writes its row, which renews the lease. */
 const versionSql = `concat_ws(' ', l.signal, l.xmin)`
 const holdersSql = `SELECT DISTINCT l.node::text, CASE WHEN l.node > ${parkedHolder} THEN b.beats::text ELSE ${versionSql} END AS heartbeat
   FROM ${pidRegistryTable} l LEFT JOIN allwrite.lock_beat b USING (node) WHERE l.node <> $1`
 /** Increments a silent node's heartbeat counter if it is unchanged. A heartbeat that is in flight wins the conflict with this update. */
-const silentSql = `${beatSql} WHERE b.beats = $2 RETURNING 1`
+const silentSql = `${beatSql} WHERE b.beats = ANY ($2) RETURNING 1`
 
 export const pidLeases: LeaseKind = {
   table: pidRegistryTable,
   holdersSql,
   missedMax: (node) =>
     node === parkedHolder ? lockLeaseMs / heartbeatMs : node === orphanHolder ? orphanPollsMax : missedPollsMax,
-  async expire(run, node, heartbeat) {
+  async expire(run, node, heartbeats) {
     if (node <= parkedHolder)
-      await run(`DELETE FROM ${pidRegistryTable} l WHERE node = $1 AND ${versionSql} = $2`, [node, heartbeat])
-    else if ((await run(silentSql, [node, heartbeat])).rowCount === 1)
+      await run(`DELETE FROM ${pidRegistryTable} l WHERE node = $1 AND ${versionSql} = ANY ($2)`, [node, heartbeats])
+    else if ((await run(silentSql, [node, heartbeats])).rowCount === 1)
       await run(`DELETE FROM ${pidRegistryTable} WHERE node = $1`, [node])
   },
 }

@@ -129,6 +129,8 @@ export interface ChannelHooks {
   notified(frame: Buffer): void
   /** Called before a ReadyForQuery is forwarded that reports no open transaction. */
   beforeIdleReady(): void
+  /** Called before the channel closes a backend that is still running. */
+  closing?(): void
   /** Called on an error that does not end the backend. */
   onBackendError(): void
   /**
@@ -201,6 +203,7 @@ export class Channel {
 
   /** Closes the connection. The backend rolls back any open transaction when it detects that. */
   destroy(): void {
+    if (!this.lost) this.#hooks.closing?.()
     this.#isDestroyed = true
     this.#backend.destroy()
   }

@@ -8,7 +8,16 @@ import type { Socket } from 'node:net'
 import { isAgentParameter, takeAgentGreeting, useReportsMessage } from '../../../wire/pgwire/agent-greeting.ts'
 import { withoutServer } from '../../../wire/pgwire/client-address.ts'
 import { backendType as type, Part, type FrameSink } from '../../../wire/pgwire/frames.ts'
-import { bindPlain, execute, parse, query, readParameter, Status, sync } from '../../../wire/pgwire/messages.ts'
+import {
+  bindPlain,
+  execute,
+  parse,
+  query,
+  readParameter,
+  Status,
+  sync,
+  terminate,
+} from '../../../wire/pgwire/messages.ts'
 import { noPins, pinsMessage, PlacementFlag, placementMessage, type Pins } from '../../../wire/pgwire/placement.ts'
 import {
   readReport,
@@ -307,9 +316,12 @@ export class ServerConnection {
     this.borrower = undefined
   }
 
-  /** Closes the connection, which rolls back any open transaction. */
-  destroy(): void {
-    this.#node.destroy()
+  /**
+   * Closes the connection, which rolls back any open transaction.
+   * @param releasesLocks if false, the node gives the pool time to park the borrower's advisory locks (ADR 119)
+   */
+  destroy(releasesLocks = this.borrower === undefined): void {
+    this.#node.destroy(releasesLocks ? terminate : undefined)
   }
 
   /** Makes the connection count as lost, but keeps its backend until {@link destroy}. */

@@ -230,7 +230,7 @@ export class PooledSession implements Borrower {
     this.waiting?.abort(error)
     // Otherwise the node would run the statement to completion.
     if (this.server?.busy) void sendCancelRequest(this.server)
-    this.server?.destroy()
+    this.server?.destroy(true)
   }
 
   // --- messages from the server connection ---
