@@ -11,7 +11,6 @@ import { consumeChanges, insertedIds } from '#testing/change-consumer.ts'
 import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
-import { outcomeOf } from '#testing/errors.ts'
 import { needsEtcd } from '#testing/etcd.ts'
 import { processesOf, signal } from '#testing/processes.ts'
 import { createProxyArgs, startRemoteProxy } from '#testing/remote-proxy.ts'
@@ -37,6 +36,13 @@ async function killAgent({ cluster, node }: Machine): Promise<void> {
   const killed = (await agentPid()) ?? assert.fail(`n${node} has no agent`)
   signal(killed, 'SIGKILL')
   await until('the kill is noticed', async () => (await agentPid()) !== killed)
+}
+
+/** If a node commits after its connection has broken, the client learns of that commit without a result. */
+async function commit(client: Client, sql: string, values?: unknown[]): Promise<void> {
+  await client.query(sql, values).catch((error: unknown) => {
+    if (Reflect.get(Object(error), 'detail') !== 'The transaction is committed.') throw error
+  })
 }
 
 /** Closes the proxies' connections to a node that keeps running. */
@@ -90,7 +96,8 @@ test(
     // The payloads of `wake` are equal, so only their number shows a repeat. PostgreSQL merges those of one transaction.
     const produce = async (): Promise<void> => {
       const id = jobs++
-      await producer.query(
+      await commit(
+        producer,
         `with added as (insert into job values ($1) returning id)
        select pg_notify('jobs', id::text), pg_notify('wake', ''), pg_notify('wake', ''), pg_notify('other', '') from added`,
         [id],
@@ -109,7 +116,7 @@ test(
         if (++run.leaders > 1) problems.push('there are two leaders')
         run.terms++
         for (let left = own.int(20); left > 0; left--) {
-          assert.equal(await outcomeOf(client.query(`execute work (${number})`)), 'ok')
+          await commit(client, `execute work (${number})`)
           await delay(own.int(30))
         }
         run.leaders--
