@@ -83,6 +83,17 @@ test('values are also consecutive inside explicit transactions, on whichever nod
   assert.deepEqual(await idsOf('member'), upTo(14))
 })
 
+test('a procedure that commits continues the values on any node, in either protocol', async () => {
+  await step(urlOf(0), (client) =>
+    client.query(`create table batch (id serial primary key);
+      create procedure add_two(unused int) language plpgsql as
+        $$ begin insert into batch default values; commit; insert into batch default values; end $$`),
+  )
+  await step(urlOf(1), (client) => client.query('call add_two(1)'))
+  await step(urlOf(2), (client) => client.query('call add_two($1)', [1]))
+  assert.deepEqual(await idsOf('batch'), upTo(4))
+})
+
 test('a migration on any node continues the values that its event trigger allocates', async (context) => {
   const run = (turn: number, sql: string) => step(urlOf(turn), (client) => client.query(sql))
   await run(

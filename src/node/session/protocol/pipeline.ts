@@ -560,6 +560,8 @@ class BatchRequest extends Execution {
     // recreated.
     const renewed = await this.#procedures.instrument(plan.statement, true)
     if (renewed instanceof AllwriteError) return this.refuse(renewed)
+    const stop = await this.prepareProcedure(plan)
+    if (stop) return stop
     const segment = this.#segment
     this.#segment = new Segment(this.#parsed)
     const batch = { segment, execute: this.#bytes, plan, mayHold: this.repeatable, staysOpen: !this.#reader.isAtSync }

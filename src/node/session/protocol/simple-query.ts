@@ -188,6 +188,8 @@ class QueryRequest extends Execution {
     const text = await this.#procedures.instrument(plan.statement)
     if (text instanceof AllwriteError) return this.refuse(text)
     if (text === undefined) return this.run(plan)
+    const stop = await this.prepareProcedure(plan)
+    if (stop) return stop
     recordEffects(core, plan)
     if (this.repeatable) core.out.hold()
     return (await this.#procedures.runQuery(plan, text)) ?? this.run(plan)

@@ -231,6 +231,12 @@ export abstract class Execution {
     options.logCommand?.({ host, port, application: settings.reported.get('application_name'), statement })
   }
 
+  /** Call it before a procedure that commits. The agent cannot retry it, so its sequences must be ready. */
+  protected async prepareProcedure(plan: ProcedurePlan): Promise<Step> {
+    const failed = await prepareFeatures(this.core, [plan])
+    return failed === 'cancelled' ? this.skip() : failed && this.failed(failed)
+  }
+
   // --- responses ---
 
   protected hasFollowUp(plan: Plan): plan is RunPlan {
@@ -384,6 +390,15 @@ const mayLiftGuard = (plan: Plan): boolean => plan.kind === 'procedure' || setsA
 const catchesUp = ({ state, work }: Core, plans: readonly Plan[]): boolean =>
   (state === 'idle' || (state !== 'failed' && !work.ddl)) && plans.some(needsLatestSchema)
 
+/** If it returns a result, the client has received an error. */
+async function prepareFeatures(core: Core, plans: readonly Plan[]): Promise<RoundTripResult | 'cancelled' | undefined> {
+  for (const hook of isDelayed(core, plans) ? core.hooks.beforeStatements : []) {
+    const failed = await hook(plans)
+    if (failed) return failed
+  }
+  return undefined
+}
+
 function isDelayed({ state, hooks }: Core, plans: readonly Plan[]): boolean {
   if (state === 'failed') return false
   for (const { statement } of plans) if (firstResult(hooks.delays, statement)) return true
@@ -409,12 +424,8 @@ async function waitAndSend(
   await waitForLockPosition(core)
   if (catchesUp(core, plans) && (await waitOrCancel(core, 'CatchUp', catchUpBriefly(core.options.nodeApi))))
     return undefined
-  if (isDelayed(core, plans)) {
-    for (const hook of core.hooks.beforeStatements) {
-      const failed = await hook(plans)
-      if (failed) return failed === 'cancelled' ? undefined : failed
-    }
-  }
+  const failed = await prepareFeatures(core, plans)
+  if (failed) return failed === 'cancelled' ? undefined : failed
   const isRetry = opensImplicit && core.request.isRetry
   const reserves = !isRetry && core.ddlReservation.isNeededFor(plans)
   if (reserves && (await core.ddlReservation.acquireOrCancel(plans))) return undefined
