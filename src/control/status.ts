@@ -3,6 +3,7 @@
  *
  * @module
  */
+import type { Disruption } from './disruption/view.ts'
 import type { ClusterVersionInfo } from '../console/api.ts'
 import type { SlotStatus } from '../core/slot-status.ts'
 import type { VerificationSummary } from '../core/verification.ts'
@@ -72,6 +73,8 @@ export const consoleUrl = (http: string, tls: boolean): string =>
 export interface ClusterStatus {
   /** `unattended` means that the cluster is serving but its supervisor has died. */
   readonly state: 'down' | 'starting' | 'up' | 'stopping' | 'unattended'
+  /** The planned actions that hold the disruption lease. Absent if there are none. */
+  readonly disruptions?: readonly Disruption[]
   /** Set while `allwrite stop --wait` checks whether this machine can stop, and after that check has passed. */
   readonly isAboutToStop?: true
   /** Set for the whole duration of `allwrite stop --wait`. */

@@ -77,6 +77,27 @@ test('a cancel request works on any machine', { skip }, async () => {
   })
 })
 
+test('if all machines drain their node at once, one keeps serving', { skip }, async () => {
+  const run = (command: string) => machines.map((machine, at) => machine.command([command, `n${at + 1}`]))
+  const refusals = (await Promise.allSettled(run('drain'))).flatMap((one) =>
+    one.status === 'rejected' ? String(one.reason) : [],
+  )
+  await Promise.all(run('undrain'))
+  assert.notDeepEqual(refusals, [])
+  for (const refusal of refusals) assert.match(refusal, /no other node is serving|busy: the drain of n\d on m\d/)
+})
+
+test('a rolling restart shows on all machines, and a second one is refused', { skip }, async () => {
+  const [first, second] = [await whole(0), await whole(1)]
+  const restarted = first.command(['restart', '--all'])
+  await until('the status shows it', async () =>
+    (await second.command(['status'])).includes('in progress: the restart of all nodes on m1'),
+  )
+  await assert.rejects(second.command(['restart', '--all']), /busy: the restart of (all nodes|n\d) on m\d/)
+  await restarted
+  await whole(0)
+})
+
 test('if a machine dies, the others keep writing, and it catches up after a restart', { skip }, async () => {
   const [first, ...others] = machines
   assert(first)

@@ -106,15 +106,19 @@ export async function requestUpgrade(
   return { status: result.status, isHandingOver: result.isHandingOver === true }
 }
 
-/** Like {@link requestSupervisor}, but takes the socket path of any supervisor. */
+/**
+ * Like {@link requestSupervisor}, but takes the socket path of any supervisor.
+ * @param peer its name in errors
+ */
 export async function sendControlRequest(
   path: string,
   request: ControlRequest,
   onProgress: ProgressCallback = () => undefined,
+  peer = 'the supervisor',
 ): Promise<Extract<ControlResult, { ok: true }> | undefined> {
   const { command } = request
   const withinMs = long.has(command) ? startWithinMsMax : (shortWithinMsMax[command] ?? answerWithinMsMax)
-  const result = await exchange(path, `${JSON.stringify(request)}\n`, withinMs, onProgress)
+  const result = await exchange(path, `${JSON.stringify(request)}\n`, withinMs, onProgress, peer)
   if (result === undefined || result.ok) return result
   const { message, ...details } = result.error
   throw new AllwriteError('unavailable', message, details)
@@ -125,12 +129,13 @@ function exchange(
   request: string,
   withinMs: number,
   onProgress: ProgressCallback,
+  peer: string,
 ): Promise<ControlResult | undefined> {
   return new Promise((resolve, reject) => {
     const socket = connect({ path })
     let result: ControlResult | undefined
     const timer = setTimeout(
-      () => socket.destroy(new AllwriteError('unavailable', 'the supervisor is not responding')),
+      () => socket.destroy(new AllwriteError('unavailable', `${peer} is not responding`)),
       withinMs,
     )
     socket.once('connect', () => socket.write(request))
@@ -150,12 +155,13 @@ function exchange(
       clearTimeout(timer)
       const code = systemCode(error)
       if (code === 'ENOENT' || code === 'ECONNREFUSED') resolve(undefined)
-      else reject(AllwriteError.from(error, 'unavailable'))
+      else if (error instanceof AllwriteError) reject(error)
+      else reject(new AllwriteError('unavailable', `lost connection to ${peer}: ${error.message}`, { cause: error }))
     })
     lines.once('close', () => {
       clearTimeout(timer)
       if (result) resolve(result)
-      else reject(new AllwriteError('unavailable', 'the supervisor exited before it responded'))
+      else reject(new AllwriteError('unavailable', `${peer} exited before it responded`))
     })
   })
 }

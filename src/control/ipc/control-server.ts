@@ -25,7 +25,7 @@ export interface ControlTarget {
   status(): ClusterStatus
   /** Shuts down all processes cleanly. A second call waits for the first. */
   stop(): Promise<void>
-  /** Resolves when the cluster can serve without this machine, which must then stop (stop-coordinator.ts). */
+  /** Resolves when the cluster can serve without this machine, which must then stop (disruption/stop.ts). */
   waitToStop(onProgress: ProgressCallback, gone: Promise<unknown>): Promise<void>
   /** Sends SIGKILL to a node's agent and server. The node is not restarted. */
   killNode(id: number, onProgress: ProgressCallback): Promise<void>
@@ -38,11 +38,15 @@ export interface ControlTarget {
   removeNode(id: number, onProgress: ProgressCallback): Promise<void>
   /** Permanently removes another machine that was lost, with all its nodes. */
   removeMachine(machine: number, onProgress: ProgressCallback): Promise<void>
-  /** Restarts the given nodes, or all running nodes, one at a time. */
+  /**
+   * Restarts the given nodes, or all running nodes, one at a time.
+   * @param lease the ID of the disruption lease, if the caller holds it
+   */
   restartNodes(
     ids: readonly number[] | undefined,
     pgBin: string | undefined,
     onProgress: ProgressCallback,
+    lease?: string,
   ): Promise<void>
   /**
    * Sends new sessions to other nodes and closes each existing session when its transaction ends. Resolves when all are
@@ -159,6 +163,8 @@ export interface ControlRequest {
   readonly count?: number
   /** For `restart`: a directory of PostgreSQL binaries, or `path`. */
   readonly pgBin?: string
+  /** For a `restart` that another machine forwards: the ID of its disruption lease. */
+  readonly lease?: string
   /** For `token`: the address at which other machines reach this one. */
   readonly address?: string
   /** For `proxy_token` and `revoke_proxy_token`. */
@@ -215,7 +221,7 @@ const reportEveryMs = 250
 export const serveControl = (path: string, controlled: ControlTarget): Promise<AsyncDisposable> =>
   serveLines(path, async (request, client) => {
     if (request['command'] === 'token' || request['command'] === 'proxy_token') {
-      const address = typeof request['address'] === 'string' ? request['address'] : undefined
+      const address = optionalText(request['address'])
       const token = await (request['command'] === 'token'
         ? controlled.makeToken(address)
         : controlled.createProxyToken(String(request['name']), address))
@@ -261,7 +267,7 @@ async function run(
   onProgress: ProgressCallback,
   gone: Promise<unknown>,
 ): Promise<void> {
-  const { node, nodes, count, pgBin, database, sessions, timeoutMs } = request
+  const { node, nodes, count, pgBin, lease, database, sessions, timeoutMs } = request
   const terms: MoveTerms = {
     sessions: sessions === 'end' ? 'end' : 'wait',
     timeoutMs: typeof timeoutMs === 'number' ? timeoutMs : undefined,
@@ -299,13 +305,13 @@ async function run(
     case 'undrain':
       return controlled.undrainNode(nodeOf(node))
     case 'write-node':
-      return controlled.moveWriteNode(nodeOf(node), typeof database === 'string' ? database : undefined, terms)
+      return controlled.moveWriteNode(nodeOf(node), optionalText(database), terms)
     case 'pause':
     case 'resume':
       return controlled.setPaused(command === 'pause')
     case 'restart': {
       const ids = Array.isArray(nodes) ? nodes.map(nodeOf) : undefined
-      return controlled.restartNodes(ids, typeof pgBin === 'string' ? pgBin : undefined, onProgress)
+      return controlled.restartNodes(ids, optionalText(pgBin), onProgress, optionalText(lease))
     }
     case 'cancel':
       return controlled.cancelStatement(request['key'])
@@ -335,6 +341,8 @@ async function run(
       throw new AllwriteError('protocol', `unknown command ${JSON.stringify(request['command'])}`)
   }
 }
+
+const optionalText = (value: unknown): string | undefined => (typeof value === 'string' ? value : undefined)
 
 function nodeOf(text: unknown): number {
   const node = typeof text === 'string' ? parseNodeName(text) : undefined

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import type { DisruptionLease } from '../disruption/lease.ts'
 import type { Command, ControlTarget, ProgressCallback } from '../ipc/control-server.ts'
 import { machineName } from './credentials.ts'
 import type { Machines } from './machines.ts'
@@ -11,6 +12,7 @@ import type { Machines } from './machines.ts'
 export const createCommandRouter = (
   own: ControlTarget,
   machines: Pick<Machines, 'others' | 'ownerOf'>,
+  lease: DisruptionLease,
 ): ControlTarget => {
   /** Runs a command on the machine that hosts the node. */
   const at = (id: number, command: Command, onProgress: ProgressCallback, here: () => Promise<void>): Promise<void> => {
@@ -38,13 +40,15 @@ export const createCommandRouter = (
           .map((other) => other.sendRequest({ command: 'cancel', key }, silent)),
       ),
     async restartNodes(ids, pgBin, onProgress) {
+      using held = await lease.hold(`the restart of ${ids?.map((id) => `n${id}`).join(', ') ?? 'all nodes'}`)
       const here = ids?.filter((id) => machines.ownerOf(id) === undefined)
-      if (here === undefined || here.length > 0) await own.restartNodes(here, pgBin, onProgress)
+      if (here === undefined || here.length > 0) await own.restartNodes(here, pgBin, onProgress, held.id)
       for (const other of machines.others) {
         const there = ids?.filter((id) => machines.ownerOf(id) === other).map((id) => `n${id}`)
         if (there?.length === 0) continue
         const request = {
           command: 'restart',
+          lease: held.id,
           ...(there && { nodes: there }),
           ...(pgBin === undefined ? {} : { pgBin }),
         } as const

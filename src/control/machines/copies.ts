@@ -20,7 +20,7 @@ export const expectedCopies = (machines: readonly MachineStatus[]): number =>
 export const missingCopy = (machines: readonly MachineStatus[]): string | undefined =>
   machines.length === 0 || completeCopies(machines).length > 0
     ? undefined
-    : 'no machine that responds has complete data, so there is no donor. Start a machine that has it. If none is left, empty all data directories, and run "allwrite up" with --restore-from PLACE, or "allwrite restore".'
+    : 'no machine that responds has complete data, so there is no donor. Start a machine that has it. The data of a removed node is in removed/ in its data directory. If none is left, empty all data directories, and run "allwrite up" with --restore-from PLACE, or "allwrite restore".'
 
 export function copyWarning(machines: readonly MachineStatus[]): string | undefined {
   const complete = completeCopies(machines)

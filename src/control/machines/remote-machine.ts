@@ -42,6 +42,10 @@ export interface RemoteMachine extends Disposable {
   readonly data: MachineStatus['data']
   /** True if the machine is live, but has begun to shut down. */
   readonly isStopping: boolean
+  /** True if the machine has missed a regional failover, or this one has. */
+  readonly hasOtherHistory: boolean
+  /** Empty unless the machine is live. */
+  readonly disruptions: NonNullable<MachineReport['disruptions']>
   /** The machine's peer list, from the latest report. */
   readonly peers: readonly string[] | undefined
   /** From the latest report, unless that is older than {@link hungMsMax}. */
@@ -165,9 +169,10 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
   const silence = watchMachineSilence(entry, { onTick, hasMajoritySince: options.hasMajoritySince })
   open()
   const request: RemoteMachine['request'] = async (sent, onProgress) => {
-    const result = await sendControlRequest(socketPath, sent, onProgress)
+    const peer = `${name} at ${entry.host}:${entry.port}`
+    const result = await sendControlRequest(socketPath, sent, onProgress, peer)
     if (result !== undefined) return result
-    throw new AllwriteError('unavailable', `${name} at ${entry.host}:${entry.port} is not responding`)
+    throw new AllwriteError('unavailable', `${peer} is not responding`)
   }
 
   return {
@@ -197,6 +202,12 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     },
     get isStopping() {
       return this.isLive && last?.report.isStopping === true
+    },
+    get hasOtherHistory() {
+      return isOfOtherHistory()
+    },
+    get disruptions() {
+      return (this.isLive && last?.report.disruptions) || []
     },
     get details() {
       return last?.report.details

@@ -61,7 +61,12 @@ export const decide = (own: OwnState, results: ReadonlyMap<string, ProbeResult>)
   if (obstacles.length > 0)
     return wait(`no peer is in a cluster, and a new one needs all peers: ${obstacles.join(', ')}`)
   const [creator = own.kind === 'standalone' ? own.self : own.peers[0]] = withData
-  return creator === own.self ? { kind: 'bootstrap' } : wait(`${creator} is about to start the cluster`)
+  if (creator === own.self) return { kind: 'bootstrap' }
+  const state = resultOf(creator ?? '')
+  const refusal = 'refusal' in state ? state.refusal : undefined
+  return wait(
+    `${creator} ${refusal === undefined ? 'is about to start the cluster' : `cannot start the cluster: ${refusal}`}`,
+  )
 }
 
 const outdated = 'its data is from before a recovery'

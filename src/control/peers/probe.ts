@@ -45,6 +45,8 @@ const stateSchema = v.variant('kind', [
     /** The machine's own entry in its peer list, and that list. */
     self: v.string(),
     peers: listOf(v.string()),
+    /** Why it does not bootstrap the cluster, although that is its turn. */
+    refusal: v.optional(v.string()),
     /** Identifies the process. */
     instance: v.string(),
   }),

@@ -97,9 +97,11 @@ const joinOrBootstrap = async (
 const probeUntilDecided = async (rendezvous: Rendezvous): Promise<boolean> => {
   const { options, self, read, onProgress, signal } = rendezvous
   const instance = randomUUID()
+  let refusal: string | undefined
   const stateOf = ({ peers }: Declaration): OwnState => ({
     ...contentsOf(options.dir),
     instance,
+    refusal,
     self: addressKey(self),
     peers: peers.map(addressKey),
   })
@@ -121,6 +123,7 @@ const probeUntilDecided = async (rendezvous: Rendezvous): Promise<boolean> => {
     if (decision.kind === 'bootstrap') {
       if (own.kind === 'standalone') return false
       const plan = await planFirstStart(rendezvous).catch(reasonOf)
+      refusal = typeof plan === 'string' ? plan : undefined
       if (plan === undefined) return false
       if (typeof plan !== 'string') {
         waitingFor = 'it is restoring a backup'

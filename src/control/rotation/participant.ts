@@ -10,6 +10,7 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import type { OpenClusterDir } from '../data-dir/cluster-dir.ts'
+import { BusyError, type DisruptionLease } from '../disruption/lease.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { issueMachineCertificate, readAuthority } from '../machines/credentials.ts'
 import type { Machines } from '../machines/machines.ts'
@@ -26,6 +27,7 @@ export interface ParticipantOptions {
   readonly slots: ReadonlyMap<number, NodeSlot>
   readonly proxy: Child
   readonly operations: Pick<Operations, 'restart'>
+  readonly lease: DisruptionLease
   /** Returns false once the supervisor is stopping. */
   readonly isUp: () => boolean
   /** Writes to the supervisor's output. */
@@ -57,6 +59,8 @@ export async function participate(options: ParticipantOptions, store: RecordStor
       attempt.isDone ||= await execute(options, step, attempt.restartedNodes)
       if (!attempt.isDone) return
     } catch (thrown) {
+      // This machine has no problem, so the command keeps waiting.
+      if (thrown instanceof BusyError) return delay(retryMs, undefined, { ref: false })
       problem = AllwriteError.from(thrown).message
     }
     // A node that was stopped with its supervisor may have been skipped, and may be left running for the next one.
@@ -75,19 +79,21 @@ export async function participate(options: ParticipantOptions, store: RecordStor
   }
 }
 
-/** @returns false if the keys have not arrived yet */
+/** @returns false if the keys have not arrived yet, or another action has the disruption lease */
 async function execute(options: ParticipantOptions, step: Step, restartedNodes: Set<number>): Promise<boolean> {
-  const { cluster, machines, slots, proxy, operations, onProgress } = options
+  const { cluster, machines, slots, proxy, operations, lease, onProgress } = options
   const hasKeys = enterPhase(cluster, step)
   if (step.phase === 'distribute') return hasKeys
   if (!hasKeys) throw new AllwriteError('configuration', 'the new keys are missing from the data directory')
+  if (lease.seemsHeld) return false
+  using held = await lease.hold('a key rotation')
   for (const slot of slots.values()) slot.writeConfig()
   proxy.writeConfig()
   // The restart also ends the sessions that were opened with the old keys. It precedes the link's reload, which would
   // close their tunnels without waiting for their transactions.
   for (const { id, child } of step.phase === 'drop' ? slots.values() : []) {
     if (!child.wanted || restartedNodes.has(id)) continue
-    await operations.restart([id], undefined, onProgress)
+    await operations.restart([id], undefined, onProgress, held.id)
     restartedNodes.add(id)
   }
   const { dir, file } = cluster

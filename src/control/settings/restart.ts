@@ -13,6 +13,7 @@
 import { AllwriteError } from '../../core/errors.ts'
 import { parseSettings, readLastGoodSettings, readSettings } from '../../postgres/index.ts'
 import { pathsOf } from '../data-dir/cluster-dir.ts'
+import { unlessRefused } from '../disruption/lease.ts'
 import type { NodeSlot } from '../supervisor/node-slot.ts'
 import { describeError, isRunning, storedOf, type SettingsHost } from './host.ts'
 import { isInstalled } from './local-files.ts'
@@ -71,8 +72,8 @@ export function createSettingsRestart(host: SettingsHost): SettingsRestart {
     let cause = 'PostgreSQL did not start, so the node runs with its previous settings (see its agent.log)'
     log(`${name}: restarting to apply the cluster's postgresql.conf`)
     try {
-      await (child.wanted ? operations.restart([id], undefined, log) : operations.start(id, log))
-      if ((await runningKey(id)) === key) return
+      const starting = child.wanted ? operations.restart([id], undefined, log) : operations.start(id, log)
+      if (!(await unlessRefused(starting)) || (await runningKey(id)) === key) return
     } catch (thrown) {
       const wasAttempted = pid === undefined || child.pid !== pid
       if (!wasAttempted || AllwriteError.from(thrown).code === 'cancelled') throw thrown

@@ -3,6 +3,7 @@
  *
  * @module
  */
+import type { Disruptions } from '../disruption/open.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
 import type { Child } from './child.ts'
 import type { ClusterDir } from '../data-dir/cluster-dir.ts'
@@ -25,6 +26,7 @@ export interface LiveClusterParts {
   readonly slots: ReadonlyMap<number, NodeSlot>
   readonly machines: Machines
   readonly operations: Operations
+  readonly disruptions: Disruptions
   readonly journal: Child
   readonly proxy: Child
   readonly proxyStatus: () => ProxyStatus | undefined

@@ -137,9 +137,14 @@ export class ClusterReports {
     }
     const assignments = this.#writeNodesInUse().assignments
     const all = machines.status
+    const { lease, stop } = this.#parts.disruptions
+    const disruptions = [...lease.announced, ...machines.others.flatMap((other) => other.disruptions)]
     const trouble = regions.trouble ?? this.#parts.journalWatch.trouble
     return {
       state: state(),
+      ...(disruptions.length > 0 && { disruptions }),
+      ...(stop.isAnnounced && { isAboutToStop: true }),
+      ...(stop.isRequested && { isWaitingToStop: true }),
       dir: cluster.dir,
       pid: process.pid,
       release: this.#parts.programs.release,
@@ -259,13 +264,15 @@ export class ClusterReports {
   }
 
   machineReport(): ReturnType<ControlTarget['report']> {
-    const { machines } = this.#parts
+    const { machines, disruptions } = this.#parts
     return {
+      disruptions: disruptions.lease.announced,
       region: machines.regions.controller.report(),
       data: ownDataState(this.#parts.cluster),
       isStopping: this.#sources.state() === 'stopping',
       details: this.details(),
-      peers: machines.peers,
+      // The peer list of a terminating pod is no longer updated, and would prevent the removals that the pod waits for.
+      peers: disruptions.stop.isRequested ? undefined : machines.peers,
       unanswered: machines.reachability.unanswered,
       software: machines.version.software,
       settings: this.#sources.settings().report,

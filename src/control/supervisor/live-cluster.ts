@@ -3,7 +3,6 @@
  *
  * @module
  */
-import { setImmediate as nextTick, setTimeout as delay } from 'node:timers/promises'
 import { createConsoleServer, type ConsoleServer } from '../../console/server/index.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { openHbaSource, type HbaSource } from '../../login/hba-source.ts'
@@ -23,7 +22,6 @@ import { LogForwarder } from '../logs/forward.ts'
 import { createCommandRouter } from '../machines/command-routing.ts'
 import { machineName } from '../machines/credentials.ts'
 import type { NodeSlot } from './node-slot.ts'
-import { slotOf } from './operations.ts'
 import { database, endpointPorts } from '../config/options.ts'
 import { writeOperatorState, type OperatorState } from '../data-dir/operator-state.ts'
 import { createRdsApi } from '../rds/index.ts'
@@ -34,7 +32,6 @@ import type { Successor } from '../upgrade/successor.ts'
 import { allNodes, ownNodes, type LiveClusterParts } from './cluster-parts.ts'
 import { ClusterReports } from './cluster-reports.ts'
 import { Lifecycle } from './lifecycle.ts'
-import { StopCoordinator } from './stop-coordinator.ts'
 
 /** The polling interval for detecting unresponsive nodes, in ms. */
 const pollEveryMs = 250
@@ -114,7 +111,7 @@ class ClusterServices {
       settings: () => this.#settings,
     })
     this.supervisor = this.#createSupervisor()
-    this.#commands = createCommandRouter(this.supervisor, parts.machines)
+    this.#commands = createCommandRouter(this.supervisor, parts.machines, parts.disruptions.lease)
     this.#rds = createRdsApi({ ...parts, commands: this.#commands, view: () => this.#reports.view(), log })
     this.#settings = createClusterSettings({
       ...parts,
@@ -135,11 +132,17 @@ class ClusterServices {
   }
 
   #createSupervisor(): LiveCluster {
-    const { machines, rotation } = this.#parts
+    const { machines, rotation, disruptions, report } = this.#parts
     const lifecycle = this.#lifecycle
     return {
       ...this.#nodeCommands(),
-      ...this.#reportsWithStopState(),
+      status: () => this.#reports.status(),
+      report: () => this.#reports.machineReport(),
+      waitToStop: (onProgress, gone) =>
+        disruptions.stop.wait((text) => {
+          report({ event: 'progress', text })
+          onProgress(text)
+        }, gone),
       get state() {
         return lifecycle.state
       },
@@ -181,35 +184,6 @@ class ClusterServices {
     }
   }
 
-  #reportsWithStopState(): Pick<ControlTarget, 'status' | 'report' | 'waitToStop'> {
-    const { machines, report } = this.#parts
-    const coordinator = new StopCoordinator({
-      status: () => ({ ...this.#reports.status(), machine: this.#machineName }),
-      askOthers: () =>
-        machines.others
-          .filter(({ isLive }) => isLive)
-          .map(async (other) => ({
-            ...(await other.request({ command: 'status' })).status,
-            machine: machineName(other.entry.machine),
-          })),
-      pause: () => delay(2_000 * Math.random()),
-    })
-    return {
-      status: () => ({
-        ...this.#reports.status(),
-        ...(coordinator.isAnnounced && { isAboutToStop: true }),
-        ...(coordinator.isRequested && { isWaitingToStop: true }),
-      }),
-      // The peer list of a terminating pod is no longer updated, and would prevent the removals that the pod waits for.
-      report: () => ({ ...this.#reports.machineReport(), ...(coordinator.isRequested && { peers: undefined }) }),
-      waitToStop: (onProgress, gone) =>
-        coordinator.wait((text) => {
-          report({ event: 'progress', text })
-          onProgress(text)
-        }, gone),
-    }
-  }
-
   #nodeCommands() {
     const { cluster, slots, operations } = this.#parts
     const moveHost = (): MoveHost => ({
@@ -224,8 +198,10 @@ class ClusterServices {
       addNodes: (count, onProgress) => operations.add(count, onProgress),
       removeNode: (id, onProgress) =>
         namingEnded(moveHost(), [id], onProgress, () => operations.remove(id, onProgress)),
-      restartNodes: (ids, pgBin, onProgress) =>
-        namingEnded(moveHost(), ids ?? [...slots.keys()], onProgress, () => operations.restart(ids, pgBin, onProgress)),
+      restartNodes: (ids, pgBin, onProgress, lease) =>
+        namingEnded(moveHost(), ids ?? [...slots.keys()], onProgress, () =>
+          operations.restart(ids, pgBin, onProgress, lease),
+        ),
       drainNode: (id, onProgress) => operations.drain(id, onProgress),
       undrainNode: async (id) => operations.undrain(id),
       drainWithTerms: (id, terms) =>
@@ -287,7 +263,7 @@ class ClusterServices {
   }
 
   async #serveHttp(): Promise<void> {
-    const { cluster, options, runtime, machines, slots } = this.#parts
+    const { cluster, options, runtime, machines } = this.#parts
     const commands = this.#commands
     const nodes = () => allNodes(this.#parts)
     const details = () => this.#reports.details()
@@ -321,12 +297,10 @@ class ClusterServices {
       metrics: () => this.#reports.metrics(),
       whyNotReady: () => this.#reports.whyNotReady(),
       // An HTTP client does not wait for the drain to finish. The status shows how many sessions remain.
-      setDraining: async (id, wanted) => {
-        if (!wanted) return commands.undrainNode(id)
-        if (machines.ownerOf(id) === undefined) slotOf(slots, id)
-        const drained = commands.drainNode(id, () => undefined)
-        await Promise.race([drained, nextTick()])
-      },
+      setDraining: (id, wanted) =>
+        wanted
+          ? new Promise((onBegun, reject) => commands.drainNode(id, () => onBegun()).catch(reject))
+          : commands.undrainNode(id),
       setPaused: (wanted) => this.#setPaused(wanted),
     })
   }

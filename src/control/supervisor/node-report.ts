@@ -9,6 +9,7 @@ import { mergeSlotReports } from '../../core/slot-status.ts'
 import { newestSummary } from '../../core/verification.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
 import type { BackupReport } from '../backups/election.ts'
+import type { Disruption } from '../disruption/view.ts'
 import type { AgentStatus } from '../ipc/messages.ts'
 import type { RegionReport } from '../regions/protocol.ts'
 import type { SettingsReport } from '../settings/messages.ts'
@@ -53,6 +54,8 @@ export interface MachineReport {
   }[]
   readonly data: MachineStatus['data']
   readonly isStopping: boolean
+  /** Release 0.5.0 omits it. */
+  readonly disruptions?: readonly Disruption[]
   readonly details: MachineDetails
   readonly software: Software
   /** By machine, how long its kernel has not answered this one, in ms (machines/reachability.ts). Release 0.5.0 omits it. */

@@ -1,6 +1,6 @@
 /**
- * Operations on the nodes of a running cluster. Add, remove and restart run one at a time. Start, stop, kill and drain
- * can run at any time.
+ * Operations on the nodes of a running cluster. Add, remove and restart run one at a time. Remove, restart and drain
+ * hold the disruption lease. Start, stop and kill can run at any time.
  *
  * The steps are ordered so that the next `up` can recover from a crash between any two:
  * - add: the number and the membership are saved before the node's directory is created. After a later crash, `up`
@@ -20,7 +20,9 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import { checkDataDir, locateBinaries } from '../../postgres/index.ts'
 import { pathsOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
-import type { ProgressCallback } from '../ipc/control-server.ts'
+import { BusyError, RefusedError, type DisruptionLease, type HeldLease } from '../disruption/lease.ts'
+import { canSpareNode } from '../disruption/view.ts'
+import type { ControlTarget, ProgressCallback } from '../ipc/control-server.ts'
 import { fence } from './fence.ts'
 import type { Machines } from '../machines/machines.ts'
 import { isAnotherNodeServing, type NodeReport } from './node-report.ts'
@@ -36,6 +38,7 @@ export interface OperationsOptions {
   /** The members' slots by node number, in ascending order. `add` and `remove` modify this map. */
   readonly slots: Map<number, NodeSlot>
   readonly machines: Pick<Machines, 'nodes' | 'regions' | 'allocateNodeNumber' | 'unregisterNode'>
+  readonly lease: DisruptionLease
   readonly makeSlot: (id: number, pgBin: string | null) => NodeSlot
   readonly pgBin: string | null
   readonly runtimeDir: string
@@ -56,8 +59,8 @@ export interface Operations {
   /** @param onNumber receives the number of each node before it becomes a member */
   add(count: number, onProgress: ProgressCallback, onNumber?: (id: number) => Promise<void>): Promise<void>
   remove(id: number, onProgress: ProgressCallback): Promise<void>
-  restart(ids: readonly number[] | undefined, pgBin: string | undefined, onProgress: ProgressCallback): Promise<void>
-  /** Returns false if `restart` would reject the node now, because no other node could take over its sessions. */
+  readonly restart: ControlTarget['restartNodes']
+  /** Returns false if `restart` would probably be refused: the lease is held, or no other node could take over the sessions. */
   canRestart(id: number): boolean
   /**
    * Resolves when the node has no sessions left, or after {@link drainMs}. Sessions in long transactions close later.
@@ -80,17 +83,13 @@ export const drainMs = 10_000
 const drainPollMs = 250
 
 export function createOperations(options: OperationsOptions): Operations {
-  const { cluster, slots, machines, isUp } = options
+  const { cluster, slots, machines, lease, isUp } = options
   let { pgBin: programs } = options
   let running: string | undefined
 
   const exclusive = async (name: string, work: () => Promise<void>): Promise<void> => {
     requireUp()
-    if (running !== undefined) {
-      throw new AllwriteError('unavailable', `the cluster is busy: ${running} is in progress`, {
-        hint: 'Try again later.',
-      })
-    }
+    if (running !== undefined) throw new BusyError(running)
     running = name
     try {
       await work()
@@ -109,6 +108,16 @@ export function createOperations(options: OperationsOptions): Operations {
     all().filter(({ id }) => machines.regions.regionOfNode(id) === machines.regions.own)
   const noOtherNode = (among: readonly NodeReport[]): string =>
     `no other node${among.length < all().length ? ` of region "${machines.regions.own}"` : ''} is serving`
+
+  const canSpare = async (held: HeldLease, { name }: NodeSlot, among: readonly NodeReport[]): Promise<boolean> => {
+    const view = await held.observe()
+    requireUp()
+    return canSpareNode(
+      view,
+      name,
+      among.map((node) => node.name),
+    )
+  }
 
   const membersChanged = (): void => {
     for (const slot of slots.values()) slot.writeConfig()
@@ -172,8 +181,9 @@ export function createOperations(options: OperationsOptions): Operations {
   const remove = async (id: number, onProgress: ProgressCallback): Promise<void> => {
     const slot = slotOf(slots, id)
     const others = machines.regions.own === machines.regions.primary ? inRegion() : all()
-    if (!isAnotherNodeServing(others, id)) {
-      throw new AllwriteError('configuration', `cannot remove ${slot.name}: ${noOtherNode(others)}`, {
+    using held = await lease.hold(`the removal of ${slot.name}`)
+    if (!(await canSpare(held, slot, others))) {
+      throw new RefusedError('configuration', `cannot remove ${slot.name}: ${noOtherNode(others)}`, {
         detail: `The ${others.length < all().length ? 'primary region' : 'cluster'} must keep at least one copy of the data.`,
         hint: 'Start or add another node first.',
       })
@@ -189,13 +199,9 @@ export function createOperations(options: OperationsOptions): Operations {
   }
 
   /** A region with a single node has no other to serve in the meantime, so a requested restart proceeds. */
-  const canRestart = (id: number): boolean => inRegion().length <= 1 || isAnotherNodeServing(inRegion(), id)
+  const isAlone = (): boolean => inRegion().length <= 1
 
-  const restart = async (
-    ids: readonly number[] | undefined,
-    pgBin: string | undefined,
-    onProgress: ProgressCallback,
-  ): Promise<void> => {
+  const restart: Operations['restart'] = async (ids, pgBin, onProgress, parent) => {
     if (pgBin !== undefined) {
       const binaries = await locateBinaries(pgBin)
       // Rejects binaries of another major version, with a hint.
@@ -213,8 +219,9 @@ export function createOperations(options: OperationsOptions): Operations {
         onProgress(`${slot.name} is down and was skipped`)
         continue
       }
-      if (!canRestart(id)) {
-        throw new AllwriteError('unavailable', `cannot restart ${slot.name}: ${noOtherNode(inRegion())}`, {
+      using held = await lease.hold(`the restart of ${slot.name}`, parent)
+      if (!(await canSpare(held, slot, inRegion())) && !isAlone()) {
+        throw new RefusedError('unavailable', `cannot restart ${slot.name}: ${noOtherNode(inRegion())}`, {
           hint: 'Start another node first.',
         })
       }
@@ -226,15 +233,21 @@ export function createOperations(options: OperationsOptions): Operations {
     programs = pgBin ?? programs
   }
 
-  const drain = async (id: number, onProgress: ProgressCallback): Promise<void> => {
-    requireUp()
-    const slot = slotOf(slots, id)
-    if (!isAnotherNodeServing(inRegion(), id)) {
-      throw new AllwriteError('configuration', `cannot drain ${slot.name}: ${noOtherNode(inRegion())}`, {
+  /** The lease is not needed afterwards, because the status shows that the node is draining. */
+  const beginDrain = async (slot: NodeSlot): Promise<void> => {
+    using held = await lease.hold(`the drain of ${slot.name}`)
+    if (!(await canSpare(held, slot, inRegion()))) {
+      throw new RefusedError('configuration', `cannot drain ${slot.name}: ${noOtherNode(inRegion())}`, {
         hint: 'Start or undrain another node first.',
       })
     }
     slot.setDraining(true)
+  }
+
+  const drain = async (id: number, onProgress: ProgressCallback): Promise<void> => {
+    requireUp()
+    const slot = slotOf(slots, id)
+    await beginDrain(slot)
     onProgress(`${slot.name}: closing sessions as their transactions end`)
     const until = performance.now() + drainMs
     // Wait for a fresh status report. Earlier reports count sessions that the agent had not yet been told to close.
@@ -264,7 +277,7 @@ export function createOperations(options: OperationsOptions): Operations {
   return {
     drain,
     start,
-    canRestart,
+    canRestart: (id) => !lease.seemsHeld && (isAlone() || isAnotherNodeServing(inRegion(), id)),
     stop: (id, onProgress) => takeDown(id, onProgress, 'stopped'),
     kill: (id, onProgress) => takeDown(id, onProgress, 'killed'),
     undrain: (id) => slotOf(slots, id).setDraining(false),
@@ -277,7 +290,7 @@ export function createOperations(options: OperationsOptions): Operations {
         for (let i = 0; i < count; i++) await addOne(onProgress, onNumber)
       }),
     remove: (id, onProgress) => exclusive('a removal', () => remove(id, onProgress)),
-    restart: (ids, pgBin, onProgress) => exclusive('a restart', () => restart(ids, pgBin, onProgress)),
+    restart: (...args) => exclusive('a restart', () => restart(...args)),
   }
 }
 

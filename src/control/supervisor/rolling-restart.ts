@@ -5,6 +5,7 @@
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
+import { unlessRefused } from '../disruption/lease.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import type { Child } from './child.ts'
 import { wouldServe } from './node-report.ts'
@@ -27,6 +28,7 @@ export interface RollingRestart {
 
 /** The polling interval while waiting for another node to serve during a restart, in ms. */
 const pollEveryMs = 250
+const refusedRetryMs = 2_000
 
 /**
  * @param isUp returns false once the cluster is stopping
@@ -55,20 +57,21 @@ export const createRollingRestart = (
     if (isUp()) await child.start()
     unfinished.delete(child)
   }
-  const restartNode = async ({ id, name, child }: NodeSlot): Promise<void> => {
+  /** Returns false if another action has come first. */
+  const tryToRestart = async ({ id, name, child }: NodeSlot): Promise<boolean> => {
     const mustWait = (): boolean => isUp() && child.isOutdated && (operations.isBusy || !operations.canRestart(id))
     if (mustWait())
       onProgress(`${name}: waiting until another node is serving and not drained, and no other operation is running`)
     while (mustWait()) await delay(pollEveryMs)
-    if (!child.isOutdated || !isUp()) return
+    if (!child.isOutdated || !isUp()) return true
     onProgress(`${name}: its version or options changed`)
-    await operations.restart([id], undefined, onProgress)
+    return unlessRefused(operations.restart([id], undefined, onProgress))
   }
   const restartAll = async (startsFailedNodes: boolean): Promise<void> => {
     await restartHelper('journal', journal, stopTimeoutsMs.journal)
     for (const { id, child, staysDown } of startsFailedNodes ? slots.values() : [])
       if (!child.wanted && !staysDown && !operations.isBusy) await operations.start(id, onProgress)
-    for (const slot of slots.values()) await restartNode(slot)
+    for (const slot of slots.values()) while (!(await tryToRestart(slot))) await delay(refusedRetryMs)
     await restartHelper('link', link, stopTimeoutsMs.link)
     await restartHelper('proxy', proxy, stopTimeoutsMs.proxy)
   }

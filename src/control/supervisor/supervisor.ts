@@ -40,6 +40,8 @@ import { createLiveCluster, type LiveCluster, type Supervisor } from './live-clu
 import { lockCluster } from '../data-dir/lock.ts'
 import { openMachines, type Machines } from '../machines/machines.ts'
 import { createNodeSlot, type NodeSlot } from './node-slot.ts'
+import { openDisruptions } from '../disruption/open.ts'
+import { machineName } from '../machines/credentials.ts'
 import { createOperations } from './operations.ts'
 import type { UpOptions } from '../config/options.ts'
 import { emptyOperatorState, readOperatorState } from '../data-dir/operator-state.ts'
@@ -285,10 +287,16 @@ async function startLocked(
     })
   for (const id of members)
     slots.set(id, makeSlot(id, kept?.byNode.has(id) ? (kept.byNode.get(id) ?? null) : options.pgBin))
+  const disruptions = openDisruptions(
+    () => ({ ...started.status(), machine: machineName(cluster.file.machine ?? 1) }),
+    () => machines.others,
+  )
+  const { lease } = disruptions
   const operations = createOperations({
     cluster,
     slots,
     machines,
+    lease,
     makeSlot,
     pgBin: options.pgBin,
     runtimeDir: runtime,
@@ -303,7 +311,7 @@ async function startLocked(
   })
   const all = { journal, slots, link: machines.link, proxy }
   const rollingRestart: RollingRestart = createRollingRestart(all, operations, isUp, onProgress)
-  const rotation = openRotation({ cluster, machines, slots, proxy, operations, isUp, onProgress })
+  const rotation = openRotation({ cluster, machines, slots, proxy, operations, lease, isUp, onProgress })
 
   supervisor = createLiveCluster({
     cluster,
@@ -311,6 +319,7 @@ async function startLocked(
     slots,
     machines,
     operations,
+    disruptions,
     journal,
     proxy,
     proxyStatus: () => proxyStatus,
@@ -324,7 +333,7 @@ async function startLocked(
     runtime,
     operatorState,
   })
-  const started = supervisor
+  const started: LiveCluster = supervisor
   const onAbort = () => void started.stop()
   signal?.addEventListener('abort', onAbort, { once: true })
   let isTakenOver = false

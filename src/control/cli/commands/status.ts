@@ -14,6 +14,7 @@ import { describeSummary, type VerificationSummary } from '../../../core/verific
 import { proxyKeys } from '../../../login/proxy-token.ts'
 import { backupLines } from '../../backups/status.ts'
 import { readClusterFile, readSecrets } from '../../data-dir/cluster-dir.ts'
+import { describeDisruption } from '../../disruption/lease.ts'
 import { requestSupervisor } from '../../ipc/control-client.ts'
 import { hidePassword, wantsColor } from '../../events.ts'
 import { fieldsOf } from '../../json.ts'
@@ -250,6 +251,7 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
     ...(status.backtrack === undefined ? [] : ['', `earliest backtrack point: ${status.backtrack.earliestTime}`]),
     ...(status.verification === undefined ? [] : ['', verificationLine(status.verification, paint)]),
     ...(status.rotation === undefined ? [] : ['', paint.yellow(`key rotation: ${describeRotation(status.rotation)}`)]),
+    ...(status.disruptions ?? []).map((one) => paint.yellow(`in progress: ${describeDisruption(one)}`)),
     ...backupLines(status.backups, paint.red),
     ...(status.state === 'unattended' ? ['', paint.red(unattendedWords)] : []),
     ...(status.trouble === undefined ? [] : ['', paint.red(`journal: ${status.trouble}`)]),

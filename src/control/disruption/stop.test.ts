@@ -2,7 +2,9 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { setImmediate as nextTick } from 'node:timers/promises'
 import type { NodeStatus } from '../status.ts'
-import { attemptsWithoutQuorumMax, StopCoordinator, type StopStatus } from './stop-coordinator.ts'
+import { DisruptionLease } from './lease.ts'
+import { attemptsWithoutQuorumMax, StopCoordinator } from './stop.ts'
+import type { MachineView } from './view.ts'
 
 const ticks = async (count: number): Promise<void> => {
   for (let tick = 0; tick < count; tick++) await nextTick()
@@ -13,10 +15,10 @@ const createCluster = (count: number, voters = count) => {
   const ids = Array.from({ length: count }, (_, index) => `m${index + 1}`)
   const [down, joining, reasons] = [new Set<string>(), new Set<string>(), new Set<string>()]
   const [quorum, gone] = [{ exists: true }, Promise.withResolvers<void>()]
-  const statusOf = (machine: string): StopStatus => ({
+  const statusOf = (machine: string): MachineView => ({
     machine,
     state: 'up',
-    ...(coordinators.get(machine)!.isAnnounced && { isAboutToStop: true }),
+    disruptions: leases.get(machine)!.announced,
     ...(coordinators.get(machine)!.isRequested && { isWaitingToStop: true }),
     machines: ids.map((id, index) => ({
       id,
@@ -27,17 +29,17 @@ const createCluster = (count: number, voters = count) => {
     })),
     nodes: ids.map((id) => ({ machine: id, state: joining.has(id) ? 'joining' : 'serving' }) as NodeStatus),
   })
-  const ask = async (id: string): Promise<StopStatus> => {
-    await Promise.resolve()
-    if (down.has(id)) throw new Error('no response')
-    return statusOf(id)
+  const leases = new Map<string, DisruptionLease>()
+  const createCoordinator = (id: string, index: number): StopCoordinator => {
+    const options = { status: () => statusOf(id), pause: () => ticks(index + 1) }
+    const askOthers = async (): Promise<MachineView[]> => {
+      await Promise.resolve()
+      return ids.filter((other) => other !== id && !down.has(other)).map(statusOf)
+    }
+    const lease = new DisruptionLease({ ...options, askOthers })
+    leases.set(id, lease)
+    return new StopCoordinator({ ...options, lease })
   }
-  const createCoordinator = (id: string, index: number): StopCoordinator =>
-    new StopCoordinator({
-      status: () => statusOf(id),
-      askOthers: () => ids.filter((other) => other !== id).map(ask),
-      pause: () => ticks(index + 1),
-    })
   const coordinators: ReadonlyMap<string, StopCoordinator> = new Map(
     ids.map((id, index) => [id, createCoordinator(id, index)]),
   )

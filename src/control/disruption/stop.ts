@@ -1,0 +1,78 @@
+/**
+ * `allwrite stop --wait`: delays the stop of this machine until the cluster can serve without it (ADR 103). Between two checks, the
+ * machine does not hold the disruption lease.
+ *
+ * @module
+ */
+import { AllwriteError } from '../../core/errors.ts'
+import type { ProgressCallback } from '../ipc/control-server.ts'
+import { missingQuorum } from '../machines/quorum.ts'
+import { BusyError, type DisruptionLease, type DisruptionLeaseOptions } from './lease.ts'
+import { whyMachineIsNeeded } from './view.ts'
+
+export interface StopCoordinatorOptions extends Pick<DisruptionLeaseOptions, 'status' | 'pause'> {
+  readonly lease: DisruptionLease
+}
+
+/** An election or a container restart takes fewer attempts. After that, a stop costs nothing, and may be part of the repair. */
+export const attemptsWithoutQuorumMax = 30
+const retryMeanMs = 1_000
+const action = 'a stop'
+
+export class StopCoordinator {
+  readonly #options: StopCoordinatorOptions
+  #waits = 0
+
+  constructor(options: StopCoordinatorOptions) {
+    this.#options = options
+  }
+
+  /** True from the start of a wait, unless it is cancelled. */
+  get isRequested(): boolean {
+    return this.#waits > 0
+  }
+
+  /** True while no other machine may rely on this one. */
+  get isAnnounced(): boolean {
+    return this.#options.lease.announced.some((one) => one.action === action)
+  }
+
+  /**
+   * Resolves when the caller must stop this machine.
+   * @throws AllwriteError cancelled if `gone` resolves first
+   */
+  async wait(onProgress: ProgressCallback, gone: Promise<unknown>): Promise<void> {
+    const cancel = new AbortController()
+    void gone.then(() => cancel.abort())
+    const reported = new Set<string>()
+    let [attemptsWithoutQuorum, waiting] = [0, 1]
+    this.#waits++
+    while (!cancel.signal.aborted) {
+      const { reason, othersWaiting = waiting - 1 } = await this.#check(cancel.signal)
+      const { machines = [], state } = this.#options.status()
+      attemptsWithoutQuorum = missingQuorum(machines) === undefined ? 0 : attemptsWithoutQuorum + 1
+      if (reason === undefined || state === 'stopping' || attemptsWithoutQuorum > attemptsWithoutQuorumMax) return
+      if (!reported.has(reason)) onProgress(`waiting to stop: ${reason}`)
+      reported.add(reason)
+      // The chart's preStop hook reads this message.
+      if (othersWaiting + 1 !== waiting) onProgress(`machines that wait to stop: ${(waiting = othersWaiting + 1)}`)
+      await this.#options.pause(retryMeanMs)
+    }
+    this.#waits--
+    throw new AllwriteError('cancelled', 'the stop was cancelled')
+  }
+
+  /** If there is no reason to wait, the machine keeps the lease until it exits. */
+  async #check(signal: AbortSignal): Promise<{ readonly reason: string | undefined; readonly othersWaiting?: number }> {
+    using stack = new DisposableStack()
+    try {
+      const view = await stack.use(await this.#options.lease.hold(action)).observe()
+      const reason = signal.aborted ? 'the stop was cancelled' : whyMachineIsNeeded(view)
+      if (reason === undefined) stack.move()
+      return { reason, othersWaiting: view.others.filter(({ isWaitingToStop }) => isWaitingToStop).length }
+    } catch (thrown) {
+      if (thrown instanceof BusyError) return { reason: thrown.message }
+      throw thrown
+    }
+  }
+}

@@ -1,0 +1,69 @@
+/**
+ * Decides from the machines' current statuses whether the cluster can spare a node or a machine. Pure.
+ *
+ * @module
+ */
+import { voterCountFor } from '../../etcd/membership-plan.ts'
+import { isReady } from '../http/health.ts'
+import { inRegionOfEtcd, missingQuorum } from '../machines/quorum.ts'
+import type { ClusterStatus, NodeStatus } from '../status.ts'
+import { wouldServe } from '../supervisor/node-report.ts'
+
+/** An announcement of the disruption lease (lease.ts). */
+export interface Disruption {
+  readonly id: string
+  readonly machine: string
+  readonly action: string
+}
+
+export type MachineView = Pick<
+  ClusterStatus,
+  'state' | 'disruptions' | 'isAboutToStop' | 'isWaitingToStop' | 'machines' | 'nodes' | 'region'
+> & {
+  /** The machine that reports the status. */
+  readonly machine: string
+}
+
+export interface View {
+  readonly own: MachineView
+  /** The machines that have responded. */
+  readonly others: readonly MachineView[]
+}
+
+/** Release 0.5.0 announces only a stop, with `isAboutToStop`. */
+const staying = (machines: readonly MachineView[]): readonly MachineView[] =>
+  machines.filter(({ state, isAboutToStop }) => state !== 'stopping' && !isAboutToStop)
+
+const servingNodesOf = ({ machine, nodes }: MachineView): readonly NodeStatus[] =>
+  nodes.filter((node) => (node.machine ?? machine) === machine && isReady(node) && !node.stopped)
+
+const hasRunningMember = ({ machine, machines = [] }: MachineView): boolean =>
+  machines.some(({ id, etcd }) => id === machine && etcd === 'up')
+
+/** Returns true if one of the candidates, other than the node itself, can take over its sessions. All are names such as `n1`. */
+export const canSpareNode = ({ own, others }: View, node: string, candidates: readonly string[]): boolean =>
+  [own, ...staying(others)].flatMap(servingNodesOf).some(({ id }) => id !== node && candidates.includes(id))
+
+/**
+ * Returns why the cluster needs the machine that has the view. Unlike `whyNotStop`, it also objects if all others are about to
+ * stop, or if the quorum seems to be lost already.
+ */
+export function whyMachineIsNeeded({ own, others }: View): string | undefined {
+  const { machine: self, machines = [], nodes, region } = own
+  if (missingQuorum(machines) !== undefined) return 'the cluster has no quorum'
+  const near = staying(others).filter((one) => one.region === region)
+  const voters = machines.filter(({ vote }) => vote === true)
+  const remaining = voters.filter(
+    ({ id, etcd }) => etcd === 'up' && near.some((one) => one.machine === id && hasRunningMember(one)),
+  )
+  // With fewer than three machines, no other machine will ever vote.
+  const canBeSpared = voterCountFor(inRegionOfEtcd(machines).length) > 1
+  if (canBeSpared && voters.some(({ id }) => id === self) && remaining.length <= voters.length / 2)
+    return `only ${remaining.length} of ${voters.length} voting members would remain`
+  const inRegion = nodes.filter((node) => node.region === region)
+  const hasRunningNode = inRegion.some(({ machine, state }) => machine === self && wouldServe(state))
+  const hasOtherNodes = inRegion.some(({ machine }) => machine !== self)
+  if (hasRunningNode && hasOtherNodes && near.flatMap(servingNodesOf).length === 0)
+    return 'no serving node would remain'
+  return undefined
+}
