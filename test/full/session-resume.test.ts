@@ -122,6 +122,19 @@ test('a listener survives a planned move after a notification that has stayed on
   assert.equal(await value(listener, 'select pg_listening_channels()'), 'local')
 })
 
+test('a standby worker that listens and holds another lock does not delay a move', { skip }, async () => {
+  const [leader, standby] = [await open('select pg_advisory_lock(20)'), await open('listen work')]
+  await standby.query('select pg_advisory_lock(21)')
+  const [elected, rival] = [standby.query('select pg_advisory_lock(20)'), await open('select')]
+  const isStale = `select count(*) > 0 from pg_stat_activity where wait_event = 'advisory' and xact_start < now() - interval '1.5 s'`
+  await until('the wait is long', async () => (await value(rival, isStale)) === true)
+  await move(rival)
+  assert.equal(await value(rival, 'select pg_try_advisory_lock(21)'), false)
+  assert.equal(await value(leader, 'select pg_advisory_unlock(20)'), true)
+  await elected
+  assert.equal(await value(standby, 'select pg_advisory_unlock(21)'), true)
+})
+
 test('a try-lock does not wait for a lock, so lock_timeout does not fail it', { skip }, async () => {
   const client = await open(`set lock_timeout = '1ms'`)
   for (let key = 100; key < 120; key++) assert.equal(await value(client, `select pg_try_advisory_lock(${key})`), true)

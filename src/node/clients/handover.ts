@@ -75,9 +75,8 @@ function obstacleOf(
   }
   if (!transaction.awaitsAdvisoryLock)
     return { reason: `a transaction that has been open for ${transaction.seconds} s`, isMovable: true }
-  // The pool repeats the wait on the next node, unless the session is pinned.
-  const isReplayed = request.pooled !== undefined && pins.mobility === 'free'
-  return isReplayed ? undefined : { reason: 'a wait for an advisory lock', isMovable: false }
+  // A pool repeats the wait on the next node.
+  return request.pooled !== undefined ? undefined : { reason: 'a wait for an advisory lock', isMovable: false }
 }
 
 export class WriteNodeHandover {
@@ -198,9 +197,10 @@ export class WriteNodeHandover {
       // A standby worker may wait for its leader's lock indefinitely. Its pool repeats the statement on the write node.
       const transactions = await this.#longTransactions()
       for (const { request, pins, status } of late) {
-        if (!transactions.get(request.backendPid)?.awaitsAdvisoryLock || pins.mobility !== 'free' || status.isInBlock)
-          continue
+        const isWaiting = transactions.get(request.backendPid)?.awaitsAdvisoryLock === true
+        if (!isWaiting || pins.mobility === 'immovable' || status.isInBlock) continue
         status.isEvicted = true
+        status.markClosing()
         await running.inspector.terminate(request.backendPid)
       }
     } catch (error) {
