@@ -3,7 +3,6 @@
  *
  * @module
  */
-import type { Disruption } from './disruption/view.ts'
 import type { ClusterVersionInfo } from '../console/api.ts'
 import type { SlotStatus } from '../core/slot-status.ts'
 import type { VerificationSummary } from '../core/verification.ts'
@@ -70,10 +69,19 @@ export const formatNodeState = ({ state, stopped }: Pick<NodeStatus, 'state' | '
 export const consoleUrl = (http: string, tls: boolean): string =>
   `${tls ? http.replace(/^http:/, 'https:') : http}/console/`
 
+/** An announcement of the disruption lease (disruption/lease.ts). */
+export interface Disruption {
+  readonly id: string
+  readonly machine: string
+  readonly action: string
+  /** False while the action competes for the lease. */
+  readonly isHeld: boolean
+}
+
 export interface ClusterStatus {
   /** `unattended` means that the cluster is serving but its supervisor has died. */
   readonly state: 'down' | 'starting' | 'up' | 'stopping' | 'unattended'
-  /** The planned actions that hold the disruption lease. Absent if there are none. */
+  /** The planned actions that have announced the disruption lease. Absent if there are none. */
   readonly disruptions?: readonly Disruption[]
   /** Set while `allwrite stop --wait` checks whether this machine can stop, and after that check has passed. */
   readonly isAboutToStop?: true

@@ -11,15 +11,16 @@
  *
  * @module
  */
-import { randomUUID } from 'node:crypto'
 import { AllwriteError } from '../../core/errors.ts'
-import type { Disruption, MachineView, View } from './view.ts'
+import type { Disruption } from '../status.ts'
+import type { MachineView, View } from './view.ts'
 
 export interface DisruptionLeaseOptions {
   /** This machine's status, which includes {@link DisruptionLease.announced}. */
   readonly status: () => MachineView
   /** Resolves to the current status of each other machine that responds in time. */
   readonly askOthers: () => Promise<readonly MachineView[]>
+  readonly newId: () => string
   /** Resolves after a random time with this mean. */
   readonly pause: (meanMs: number) => Promise<void>
 }
@@ -77,26 +78,35 @@ export class DisruptionLease {
    * @throws BusyError
    */
   async hold(action: string, parent?: string): Promise<HeldLease> {
-    const own = { id: parent ?? randomUUID(), machine: this.#options.status().machine, action }
+    const { machine } = this.#options.status()
+    const own = { id: parent ?? this.#options.newId(), machine, action, isHeld: parent !== undefined }
     const release = (): void => void this.#announced.delete(own)
-    await this.#observe(own, parent === undefined ? release : undefined).catch((thrown: unknown) => {
+    this.#announced.add(own)
+    await this.#observe(own).catch((thrown: unknown) => {
       release()
       throw thrown
     })
+    own.isHeld = true
     return { id: own.id, observe: () => this.#observe(own), [Symbol.dispose]: release }
   }
 
-  /** @param giveWay called after each attempt that has met a rival */
-  async #observe(disruption: Disruption, giveWay?: () => void): Promise<View> {
+  /** Of the actions that compete, all but the one with the lowest ID withdraw until they see no rival. */
+  async #observe(disruption: Disruption): Promise<View> {
     const { status, askOthers, pause } = this.#options
-    for (let attempt = 1; ; attempt++) {
-      this.#announced.add(disruption)
+    for (let attempts = 0; ;) {
       const others = await askOthers()
       const own = status()
-      const rival = [own, ...others].flatMap(announcedBy).find(({ id }) => id !== disruption.id)
-      if (rival === undefined) return { own, others }
-      if (attempt === attemptsMax) throw new BusyError(describeDisruption(rival))
-      giveWay?.()
+      const rivals = [own, ...others].flatMap(announcedBy).filter(({ id }) => id !== disruption.id)
+      const [rival] = rivals
+      if (rival === undefined) {
+        if (this.#announced.has(disruption)) return { own, others }
+        this.#announced.add(disruption)
+        continue
+      }
+      if (++attempts === attemptsMax)
+        throw new BusyError(describeDisruption(rivals.find(({ isHeld }) => isHeld) ?? rival))
+      if (!disruption.isHeld && rivals.some(({ id, isHeld }) => isHeld || id < disruption.id))
+        this.#announced.delete(disruption)
       await pause(retryMeanMs)
     }
   }

@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { randomUUID } from 'node:crypto'
 import { setTimeout as delay } from 'node:timers/promises'
 import { machineName } from '../machines/credentials.ts'
 import type { RemoteMachine } from '../machines/remote-machine.ts'
@@ -32,6 +33,6 @@ export function openDisruptions(status: () => MachineView, others: () => readonl
     const asked = others().filter(({ isLive, hasOtherHistory }) => isLive && !hasOtherHistory)
     return (await Promise.all(asked.map(ask))).flat()
   }
-  const lease = new DisruptionLease({ status, askOthers, pause })
+  const lease = new DisruptionLease({ status, askOthers, pause, newId: randomUUID })
   return { lease, stop: new StopCoordinator({ status, pause, lease }) }
 }

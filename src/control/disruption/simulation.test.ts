@@ -53,6 +53,7 @@ class Simulation {
     const options = {
       status: () => this.#statusOf(this.#machine(name)),
       askOthers: async () => (await Promise.all(this.machines.filter((one) => one.name !== name).map(ask))).flat(),
+      newId: () => String(this.#random.next()),
       pause: (meanMs: number) => wait(2 * meanMs),
     }
     const lease = new DisruptionLease(options)

@@ -36,7 +36,7 @@ const createCluster = (count: number, voters = count) => {
       await Promise.resolve()
       return ids.filter((other) => other !== id && !down.has(other)).map(statusOf)
     }
-    const lease = new DisruptionLease({ ...options, askOthers })
+    const lease = new DisruptionLease({ ...options, askOthers, newId: () => id })
     leases.set(id, lease)
     return new StopCoordinator({ ...options, lease })
   }

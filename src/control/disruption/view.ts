@@ -9,13 +9,6 @@ import { inRegionOfEtcd, missingQuorum } from '../machines/quorum.ts'
 import type { ClusterStatus, NodeStatus } from '../status.ts'
 import { wouldServe } from '../supervisor/node-report.ts'
 
-/** An announcement of the disruption lease (lease.ts). */
-export interface Disruption {
-  readonly id: string
-  readonly machine: string
-  readonly action: string
-}
-
 export type MachineView = Pick<
   ClusterStatus,
   'state' | 'disruptions' | 'isAboutToStop' | 'isWaitingToStop' | 'machines' | 'nodes' | 'region'

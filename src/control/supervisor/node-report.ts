@@ -9,11 +9,10 @@ import { mergeSlotReports } from '../../core/slot-status.ts'
 import { newestSummary } from '../../core/verification.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
 import type { BackupReport } from '../backups/election.ts'
-import type { Disruption } from '../disruption/view.ts'
 import type { AgentStatus } from '../ipc/messages.ts'
 import type { RegionReport } from '../regions/protocol.ts'
 import type { SettingsReport } from '../settings/messages.ts'
-import type { ClusterStatus, MachineStatus, NodeState, NodeStatus } from '../status.ts'
+import type { ClusterStatus, Disruption, MachineStatus, NodeState, NodeStatus } from '../status.ts'
 import type { Software } from '../upgrade/releases.ts'
 
 export interface NodeReport {

@@ -251,7 +251,9 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
     ...(status.backtrack === undefined ? [] : ['', `earliest backtrack point: ${status.backtrack.earliestTime}`]),
     ...(status.verification === undefined ? [] : ['', verificationLine(status.verification, paint)]),
     ...(status.rotation === undefined ? [] : ['', paint.yellow(`key rotation: ${describeRotation(status.rotation)}`)]),
-    ...(status.disruptions ?? []).map((one) => paint.yellow(`in progress: ${describeDisruption(one)}`)),
+    ...(status.disruptions ?? [])
+      .filter(({ isHeld }) => isHeld)
+      .map((one) => paint.yellow(`in progress: ${describeDisruption(one)}`)),
     ...backupLines(status.backups, paint.red),
     ...(status.state === 'unattended' ? ['', paint.red(unattendedWords)] : []),
     ...(status.trouble === undefined ? [] : ['', paint.red(`journal: ${status.trouble}`)]),

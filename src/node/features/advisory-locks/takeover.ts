@@ -10,9 +10,9 @@
  * @module
  */
 import { orphanHolder } from '../../../core/write-nodes.ts'
+import type { UpcallSource } from '../../feature-api.ts'
 import type { LockCache } from './lock-cache.ts'
 import type { LockId, LockRows } from './lock-rows.ts'
-import type { LockHolder } from './lock-session.ts'
 import { passLock, unlist, type Destination, type Listing, type LockState } from './lock-state.ts'
 
 export interface LockClaim {
@@ -69,7 +69,7 @@ export async function takeOverLocks(
 export async function orphanInterrupted(
   rows: Pick<LockRows, 'changeListed'>,
   cache: LockCache,
-  holders: Set<LockHolder>,
+  holders: Set<Pick<UpcallSource, 'connection' | 'isInterrupted'>>,
   node: number,
 ): Promise<boolean> {
   const interrupted = holders.values().filter((holder) => holder.isInterrupted() && holders.delete(holder))
