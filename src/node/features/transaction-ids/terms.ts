@@ -252,7 +252,7 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
       table: lowWaterMarkTable,
       holdersSql: othersSql,
       missedMax: () => missedPollsMax,
-      expire: (run, other, heartbeat) => run(silentSql, [other, heartbeat]),
+      expire: (run, other, [heartbeat]) => run(silentSql, [other, heartbeat]),
     },
     lost,
   )
