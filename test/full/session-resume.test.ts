@@ -71,7 +71,8 @@ test('a move keeps the time zone that a PREPARE had within its transaction', { s
 
 test('a write in a batch keeps the time zone under which it was prepared', { skip }, async () => {
   const text = `insert into stamped values ($1, timestamptz '2020-01-01 12:00')`
-  const admin = await open('create table stamped (id int primary key, at timestamptz)')
+  // After an ANALYZE, PostgreSQL itself would parse the literal again.
+  const admin = await open('create table stamped (id int primary key, at timestamptz) with (autovacuum_enabled = off)')
   let id = 0
   const write = async (client: Client) => void (await client.query({ name: 'stamp', text, values: [++id] }))
   const writers = await Promise.all(Array.from({ length: 8 }, () => open(`set timezone = 'UTC'`)))
