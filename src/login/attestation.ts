@@ -1,5 +1,5 @@
 /**
- * A login by MD5, certificate or LDAP reveals no SCRAM keys of the role. The process that has checked such a login uses
+ * A login by MD5, certificate, LDAP or token reveals no SCRAM keys of the role. The process that has checked such a login uses
  * _attestation keys_ in their place (ADR 33). An agent accepts them only with a proxy's token, and only for a role that can log in
  * by that method.
  *
@@ -8,7 +8,7 @@
 import { timingSafeEqual } from 'node:crypto'
 import { hmac, sha256, type ScramKeys } from '../wire/pgwire/scram.ts'
 
-/** `external` stands for a certificate or LDAP. The keys for an MD5 hash change with the password, as SCRAM keys do. */
+/** `external` stands for a certificate, LDAP or a token. The keys for an MD5 hash change with the password, as SCRAM keys do. */
 export type Attested = 'external' | `md5${string}`
 
 export const attestationKeys = (sealKey: Buffer, attested: Attested): ScramKeys => ({

@@ -33,7 +33,7 @@ import type { Channel } from './login-channel.ts'
 /** A role's attributes from pg_authid. */
 export interface RoleRecord {
   readonly oid: number
-  /** rolpassword, or null if the role has no password. It is never a temporary verifier (ADR 96). */
+  /** rolpassword, or null if the role has no password. */
   readonly verifier: string | null
   readonly canLogin: boolean
   /** True if rolvaliduntil has passed. */

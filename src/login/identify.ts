@@ -80,9 +80,11 @@ export const identifyClient = async (
   })
   const rules = admission.rules()
   if (vouched) {
+    const mayAttest =
+      hasExternalRule(rules, user, role?.memberOf ?? []) || (await admission.tokens?.appliesTo(user, role)) === true
     const alternatives = [
       ...(isMd5Hash(role?.verifier) ? [attestationVerifier(sealKey, role.verifier)] : []),
-      ...(hasExternalRule(rules, user, role?.memberOf ?? []) ? [attestationVerifier(sealKey, 'external')] : []),
+      ...(mayAttest ? [attestationVerifier(sealKey, 'external')] : []),
     ]
     const keys = await authenticate(channel, user, { role, wrongCertificate: false, mockSecret, alternatives })
     return { keys, role, method: 'scram-sha-256' }
@@ -137,7 +139,7 @@ const md5HashFor = ({ method }: HbaRule, role: RoleRecord | undefined): `md5${st
   method === 'md5' && role?.expired === false && isMd5Hash(role.verifier) ? role.verifier : undefined
 
 /**
- * Returns the verifier that a client's password must match. If the role has logged in by token before, this is its
+ * Returns the verifier that a client's password must match. If the role has a sealed verifier, this is its
  * former verifier, and the cluster must log in with `sealedKeys` instead of the password's keys.
  */
 const passwordOf = (

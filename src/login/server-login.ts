@@ -1,6 +1,6 @@
 /**
  * Logs in to a PostgreSQL server or an agent with SCRAM, using a password or the keys recovered from the client's own
- * login. If a role has an MD5 hash, its agent logs in with that. A server that requests neither is rejected.
+ * login. An agent also answers its own server's request for a plain password. A server that requests neither is rejected.
  *
  * @module
  */
@@ -16,7 +16,6 @@ import {
   saslInitialResponse,
   saslResponse,
 } from '../wire/pgwire/login-messages.ts'
-import { md5Response } from '../wire/pgwire/md5.ts'
 import { scramClientFinal, scramClientFirst, scramClientVerify } from '../wire/pgwire/scram-client.ts'
 import type { ScramClientState, ScramCredentials } from '../wire/pgwire/scram-client.ts'
 import { nonceBytes, scramMechanism } from '../wire/pgwire/scram.ts'
@@ -30,7 +29,10 @@ const messageBytesMax = 1024 * 1024
  */
 const noticeBytesMax = 64 * 1024
 
-export type ServerCredentials = ScramCredentials | { readonly kind: 'md5'; readonly hash: string }
+export type ServerCredentials = ScramCredentials & {
+  /** Returns the response to a request for a plain password. Without it, such a request is an error. */
+  readonly plainPassword?: () => Promise<string>
+}
 
 /** The information that the server sent during login. */
 export interface ServerLogin {
@@ -80,17 +82,14 @@ const authenticate = async (socket: Socket, reader: ByteReader, credentials: Ser
     if (type === 'N') continue
     const code = type === 'R' && body.length >= 4 ? body.readInt32BE(0) : -1
     const data = body.subarray(4)
-    // The role's password has been replaced by one of the other kind.
-    if (code === (credentials.kind === 'md5' ? AuthCode.sasl : AuthCode.md5))
-      throw new AllwriteError('postgres', 'password authentication failed', { sqlState: '28P01' })
-    if (code === AuthCode.md5 && credentials.kind === 'md5') {
-      socket.write(passwordMessage(md5Response(credentials.hash, data)))
+    if (code === AuthCode.cleartextPassword && credentials.plainPassword) {
+      socket.write(passwordMessage(await credentials.plainPassword()))
       proven = true
     } else if (code === AuthCode.sasl && parseSaslMechanisms(data).includes(scramMechanism)) {
       const first = scramClientFirst(randomBytes(nonceBytes))
       client = first.state
       socket.write(saslInitialResponse(scramMechanism, first.message))
-    } else if (code === AuthCode.saslContinue && client && credentials.kind !== 'md5') {
+    } else if (code === AuthCode.saslContinue && client) {
       const final = scramClientFinal(client, data, credentials)
       serverSignature = final.serverSignature
       socket.write(saslResponse(final.message))

@@ -321,7 +321,6 @@ const run = async (): Promise<void> => {
     serverLogFile: join(config.nodeDir, 'postgres.log'),
     hbaFile: join(clusterDir, 'pg_hba.conf'),
     awsConfig: () => awsConfig.current(),
-    clusterVersion,
     log,
     threads: config.threads,
     onFatal: fail,

@@ -59,7 +59,16 @@ export { findAllInPath, findInPath } from './path.ts'
 export { probe, type ProbeResult } from './probe.ts'
 export { describeOutdated } from './releases.ts'
 export { existingRuntimeDir, runtimeDir, serverSocketIn, serverSocketPort, socketPathBytesMax } from './runtime-dir.ts'
-export { startPostgres, type PostgresExit, type PostgresOptions, type PostgresServer, type StopMode } from './server.ts'
+export {
+  defaultHba,
+  startPostgres,
+  writeAuthFile,
+  writeHba,
+  type PostgresExit,
+  type PostgresOptions,
+  type PostgresServer,
+  type StopMode,
+} from './server.ts'
 export { rejectedSettings, rejectionReasonOf, requiresRestart } from './settings/allowed.ts'
 export {
   configure,

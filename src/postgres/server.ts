@@ -4,10 +4,11 @@
  * @module
  */
 import { spawn, type ChildProcess } from 'node:child_process'
-import { chmodSync, closeSync, mkdirSync, openSync, readSync, statSync, writeFileSync } from 'node:fs'
+import { chmodSync, closeSync, mkdirSync, openSync, readSync, statSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError, assert } from '../core/errors.ts'
+import { replaceFileSync } from '../wire/durable-file.ts'
 import type { PostgresBinaries } from './binaries.ts'
 import { checkDataDir, superuser } from './data-dir.ts'
 import { assertReachable, ensureOwned, serverIdentity } from './identity.ts'
@@ -82,12 +83,22 @@ const stopSignal = { smart: 'SIGTERM', fast: 'SIGINT', immediate: 'SIGQUIT' } as
 /**
  * Only the agent may use replication or connect to template0, where sessions are not monitored (ADR 32).
  */
-const defaultHba = [
+export const defaultHba: readonly string[] = [
   `local all,replication ${superuser} scram-sha-256`,
   'local template0 all reject',
-  // This method uses SCRAM unless the role has an MD5 hash.
-  'local all all md5',
+  'local all all scram-sha-256',
 ]
+
+/** Replaces a file that the server reads at each reload. The server never sees a part of it. */
+export function writeAuthFile(dataDir: string, name: string, lines: readonly string[]): void {
+  replaceFileSync(join(dataDir, name), `# written by allwrite\n${lines.join('\n')}\n`, {
+    durable: false,
+    beforeRename: (temporary) => ensureOwned(temporary, serverIdentity()),
+  })
+}
+
+export const writeHba = (dataDir: string, lines: readonly string[]): void =>
+  writeAuthFile(dataDir, 'pg_hba.conf', lines)
 
 /** Matches the server's error if a predecessor's PID file or shared memory still exists. */
 const lockedWords = /lock file ".*" already exists|pre-existing shared memory block/
@@ -143,11 +154,7 @@ function prepare(options: PostgresOptions): void {
   mkdirSync(socketDir, { recursive: true, mode: 0o700 })
   chmodSync(socketDir, 0o700)
   ensureOwned(socketDir, identity)
-  const hbaFile = join(dataDir, 'pg_hba.conf')
-  writeFileSync(hbaFile, `# written by allwrite at every start\n${(options.hba ?? defaultHba).join('\n')}\n`, {
-    mode: 0o600,
-  })
-  ensureOwned(hbaFile, identity)
+  writeHba(dataDir, options.hba ?? defaultHba)
   rotateClosedLog(options.logFile)
 }
 

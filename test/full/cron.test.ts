@@ -99,6 +99,8 @@ test('a job runs as its owner in an ordinary session, and its outcome is recorde
     copy: ['copy notes from stdin', /^failed\|.*COPY not supported/],
     long: [`do $$ begin raise '%', repeat('é', 100000); end $$`, /^failed\|ERROR: {2}éé/],
   } as const
+  const clerkVersion = `select xmin::text from pg_authid where rolname = 'clerk'`
+  const clerk = await sql(clerkVersion)
   for (const [name, [command]] of Object.entries(jobs))
     await asClerk(`select cron.schedule('${name}', '2 seconds', $job$${command}$job$)`)
   await sql(`select cron.schedule_in_database('shop', '2 seconds', 'create table if not exists made ()', 'shop');
@@ -112,7 +114,7 @@ test('a job runs as its owner in an ordinary session, and its outcome is recorde
   await sql('drop database shop')
   await holds(`exists (select from ${runsOf('shop')} and return_message like '%"shop" does not exist')`)
   await removeJobs()
-  await holds(`(select rolpassword ^@ 'SCRAM-SHA-256$4096:' from pg_authid where rolname = 'clerk')`)
+  assert.deepEqual(await sql(clerkVersion), clerk)
 })
 
 test('a frequent job keeps its session, but no state of its previous run', { skip }, async () => {

@@ -141,6 +141,10 @@ test('a role’s first token logins succeed concurrently on all nodes and endpoi
     await admin.query(`create role "${user}" login; grant rds_iam to "${user}"`)
     const token = await tokenOf(user)
     await Promise.all([...everywhere(), ...everywhere()].map((url) => logIn(url, user, token)))
+    assert.equal(
+      (await admin.query('select rolpassword from pg_authid where rolname = $1', [user])).rows[0].rolpassword,
+      null,
+    )
   }
 })
 
@@ -354,10 +358,8 @@ test('only superusers manage keys, and an invalid key is rejected with its reaso
     `create_access_key('mine', '${connectPolicy('*')}')`,
     `drop_access_key('${key.accessKeyId}')`,
     `signing_key('${key.accessKeyId}', '20260101', 'us-east-1')`,
-    `seal_verifier('ann', '', 'x')`,
-    `temporary_key('client', '')`,
     `real_verifier('')`,
-    `set_agent_verifier(10, false)`,
+    `set_verifier('ann', 'x')`,
   ])
     assert.equal(await outcomeOf(reader.query(`select allwrite.${call}`)), '42501', call)
   assert.deepEqual((await reader.query('select * from allwrite.access_key')).rows, [])

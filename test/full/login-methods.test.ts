@@ -200,9 +200,9 @@ test('a certificate logs in only the role that it names', { skip }, async () => 
   assert.match(text, /connection rejected .*host="127.0.0.1".*could not verify the client certificate/)
 })
 
-test('only the first login by certificate changes a role, and its password keeps working', { skip }, async () => {
-  await assertWorks(withCertificate('dual'))
+test('a login by certificate leaves the role’s verifier unchanged', { skip }, async () => {
   const stored = await storedOf('dual')
+  await assertWorks(withCertificate('dual'))
   await assertWorks({ user: 'dual', password: 'own' })
   await assertWorks(withCertificate('dual'))
   assert.equal(await storedOf('dual'), stored)
@@ -261,7 +261,7 @@ test('sessions of all methods survive a failover, also after a move from MD5 to 
   const verifier = await storedOf('migrated')
   await cluster.command(['kill', 'n1'])
   assert.deepEqual(await Promise.all(sessions.map(visit)), ['certified', 'bound', 'old', 'migrated'])
-  await until('the role has its real verifier', async () => (await storedOf('migrated')) === verifier)
+  assert.equal(await storedOf('migrated'), verifier)
   await cluster.command(['start', 'n1'])
   await waitForAllServing(cluster)
 })

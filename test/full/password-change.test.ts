@@ -9,7 +9,6 @@ import { waitForAllServing } from '#testing/convergence.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
 import { startProxy, type ProxyProcess } from '#testing/proxy.ts'
-import { until } from '#testing/wait.ts'
 
 const skip = needsCluster
 let cluster: Cluster
@@ -27,9 +26,9 @@ const open = async (address: string, username: string, password: string): Promis
 const value = async (client: Client, text: string): Promise<unknown> =>
   (await client.query({ text, rowMode: 'array' })).rows[0]?.[0]
 const visit = (client: Client) => value(client, 'insert into visit default values returning session_user')
-const storedOf = (role: string) => value(admin, `select rolpassword from pg_authid where rolname = '${role}'`)
-const isRestored = (role: string, verifier: unknown) =>
-  until('the role has its real verifier', async () => (await storedOf(role)) === verifier)
+/** Includes the row's version, so that it differs even after a change that has been undone. */
+const storedOf = (role: string) =>
+  value(admin, `select concat(xmin, rolpassword) from pg_authid where rolname = '${role}'`)
 /** Returns a verifier, as psql's \password sends it. */
 const hashed = (password: string): string => {
   const salt = randomBytes(16)
@@ -37,7 +36,6 @@ const hashed = (password: string): string => {
   const stored = createHash('sha256').update(key('Client Key').digest()).digest('base64')
   return `SCRAM-SHA-256$4096:${salt.toString('base64')}$${stored}:${key('Server Key').digest('base64')}`
 }
-const setTemporary = (role: string): string => `select allwrite.set_agent_verifier('${role}'::regrole, false)`
 
 /** Creates a role with the password `old`, and opens sessions that have each written a row. */
 const sessionsOf = async (role: string, address: string, count: number): Promise<Client[]> => {
@@ -81,53 +79,21 @@ for (const [role, password] of Object.entries({ plain: `'new'`, hashed: `'${hash
     assert.deepEqual(new Set(await Promise.all(clients.map(visit))), new Set([role]))
     for (const address of [small.url, cluster.urlOf(1)])
       assert.equal(await outcomeOf(open(address, role, 'old')), '28P01')
-    await isRestored(role, verifier)
+    assert.equal(await storedOf(role), verifier)
   })
 
-test('a temporary verifier fails no open transaction of its role on the write node', { skip }, async () => {
-  const [pooled] = await sessionsOf('busy', small.url, 1)
-  await admin.query(`alter role busy password 'new'`)
-  const verifier = await storedOf('busy')
-  await evict()
-  // No pool hides this session's conflicts.
-  const direct = await open(cluster.urlOf(1), 'busy', 'new')
-  await direct.query('begin; insert into visit default values')
-  const migration = await cluster.connect(1)
-  opened.push(migration)
-  await migration.query('begin; create table unrelated ()')
-  await visit(pooled!)
-  await isRestored('busy', verifier)
-  for (const client of [direct, migration]) assert.equal((await client.query('commit')).command, 'COMMIT')
-})
-
-test('a temporary verifier admits only the real password, and does not stay if it is abandoned', { skip }, async () => {
-  await admin.query(`create role abandoned login password 'real'`)
-  const verifier = await storedOf('abandoned')
-  await admin.query(setTemporary('abandoned'))
-  assert.notEqual(await storedOf('abandoned'), verifier)
+test('a temporary verifier of release 0.5.0 admits only the real password', { skip }, async () => {
+  const temporary = await value(
+    admin,
+    `select format('SCRAM-SHA-256$1:%s$%s:%s', salt, encode(sha256(''), 'base64'),
+                   encode(allwrite.hmac_sha256(s.sha256, 'temporary verifier server ' || salt), 'base64'))
+       from allwrite.secret s, uuidv4() nonce,
+            replace(encode(uuid_send(nonce) || allwrite.crypt_secret('${hashed('real')}', nonce), 'base64'), E'\\n', '') salt`,
+  )
+  await admin.query(`create role abandoned login password '${String(temporary)}'`)
   for (const address of [small.url, cluster.urlOf(2)]) {
     assert.equal(await outcomeOf(open(address, 'abandoned', 'other')), '28P01')
     assert.equal(await visit(await open(address, 'abandoned', 'real')), 'abandoned')
-  }
-  await isRestored('abandoned', verifier)
-})
-
-test('a temporary verifier never undoes a concurrent password change', { skip }, async () => {
-  await admin.query('create role raced login')
-  for (const node of [1, 3]) {
-    const agent = await cluster.connect(node)
-    opened.push(agent)
-    for (let round = 0; round < 8; round++) {
-      const verifier = hashed(`p${round}`)
-      const isRestoring = round % 2 === 1
-      if (isRestoring) await agent.query(setTemporary('raced'))
-      await agent.query(`begin; ${isRestoring ? 'select allwrite.restore_verifiers()' : setTemporary('raced')}`)
-      const changing = admin.query(`alter role raced password '${verifier}'`)
-      if (node === 1 && round < 4) await changing
-      await Promise.all([changing, outcomeOf(agent.query('commit'))])
-      await admin.query('select allwrite.restore_verifiers()')
-      assert.equal(await storedOf('raced'), verifier)
-    }
   }
 })
 
@@ -159,5 +125,5 @@ test('sessions and their transactions survive two password changes and a failove
   assert.equal((await clients[0]!.query('commit')).command, 'COMMIT')
   await cluster.command(['start', 'n1'])
   await waitForAllServing(cluster)
-  await isRestored('app', verifier)
+  assert.equal(await storedOf('app'), verifier)
 })

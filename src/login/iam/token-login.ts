@@ -5,7 +5,6 @@
  *
  * @module
  */
-import { setTimeout as delay } from 'node:timers/promises'
 import { clusterResourceId } from '../../aws/cluster-access.ts'
 import type { AwsConfig } from '../../aws/config.ts'
 import type { Signature } from '../../aws/sigv4.ts'
@@ -14,38 +13,26 @@ import { AllwriteError } from '../../core/errors.ts'
 import { quoteString } from '../../core/quote.ts'
 import { authenticationCleartextPassword, authenticationOk } from '../../wire/pgwire/login-messages.ts'
 import type { ScramKeys } from '../../wire/pgwire/scram.ts'
+import { attestationKeys } from '../attestation.ts'
 import { readPassword, requireLogin, type RoleRecord } from '../authenticate.ts'
 import type { Channel } from '../login-channel.ts'
-import type { NodeAddress } from '../node-login.ts'
-import { NodeSession } from '../node-session.ts'
 import type { ProxyKeys } from '../proxy-token.ts'
-import { sealVerifier, unsealVerifier } from './sealed-verifier.ts'
+import { unsealVerifier } from './sealed-verifier.ts'
 import { verifyToken, type SigningKey } from './verify-token.ts'
 
 export const iamRole = 'rds_iam'
 
-/** Sealing a verifier is DDL, so it can conflict with other DDL, including a first login on another node. */
-const sealAttemptsMax = 10
-const sealRetryMs = 100
-const sealMsMax = 10_000
-
 export interface TokenLoginOptions {
   readonly keys: ProxyKeys
-  /** The cluster's first database. */
-  readonly database: string
   readonly config: () => AwsConfig | undefined
-  /** Runs a read-only query in that database, and returns its column `value`. */
+  /** Runs a read-only query in the cluster's first database, and returns its column `value`. */
   readonly read: (sql: string) => Promise<string | null | undefined>
-  /** Returns a node that accepts writes. */
-  readonly node: () => NodeAddress | undefined
   readonly log: (fields: object, message: string) => void
 }
 
 export class TokenLogin {
   readonly #options: TokenLoginOptions
   readonly #sts = new StsClient()
-  /** The roles whose verifier is being sealed. An application's first connections all wait for one transaction. */
-  readonly #sealing = new Map<string, Promise<string>>()
 
   constructor(options: TokenLoginOptions) {
     this.#options = options
@@ -104,13 +91,9 @@ export class TokenLogin {
     if (wrongCertificate) reject('the client certificate is for another role')
     if (role.expired) reject('the VALID UNTIL time of the role has passed')
     requireLogin(user, role)
-    const unsealed =
-      unsealVerifier(keys.sealKey, role.verifier) ??
-      unsealVerifier(keys.sealKey, await this.#sealOnce(user, role.verifier)) ??
-      reject('the role was changed during the login')
     log({ user, clientAddress, principal }, 'IAM token accepted')
     channel.socket.write(authenticationOk())
-    return unsealed.keys
+    return unsealVerifier(keys.sealKey, role.verifier)?.keys ?? attestationKeys(keys.sealKey, 'external')
   }
 
   #read(expression: string): Promise<string | null | undefined> {
@@ -126,38 +109,5 @@ export class TokenLogin {
     if (json == null) return undefined
     const { key, policy } = JSON.parse(json) as { readonly key: string; readonly policy: unknown }
     return { key: Buffer.from(key, 'hex'), policy }
-  }
-
-  #sealOnce(user: string, verifier: string | null): Promise<string> {
-    let sealing = this.#sealing.get(user)
-    if (sealing === undefined) {
-      sealing = this.#seal(user, verifier ?? '').finally(() => this.#sealing.delete(user))
-      this.#sealing.set(user, sealing)
-    }
-    return sealing
-  }
-
-  /** Replaces the role's verifier unless it has changed since the lookup. Returns the verifier that the role has then. */
-  async #seal(user: string, former: string): Promise<string> {
-    const { keys, database, node, log } = this.#options
-    const values = [user, former, sealVerifier(keys.sealKey, former)]
-    const signal = AbortSignal.timeout(sealMsMax)
-    for (let attempt = 1; ; attempt++) {
-      try {
-        const address = node()
-        if (address === undefined) throw new AllwriteError('unavailable', 'no node is serving')
-        using session = await NodeSession.openAsProxy(address, database, keys)
-        return await session.query<string>('SELECT to_json(allwrite.seal_verifier($1, $2, $3))', values, signal)
-      } catch (cause) {
-        if (attempt >= sealAttemptsMax || signal.aborted) {
-          log({ user, sqlState: AllwriteError.from(cause).sqlState }, 'could not prepare a role for IAM authentication')
-          throw new AllwriteError('unavailable', `could not prepare role "${user}" for IAM authentication`, {
-            detail: 'The first login by token changes the role, so the cluster must accept writes.',
-            hint: 'Try again later.',
-          })
-        }
-      }
-      await delay(sealRetryMs)
-    }
   }
 }

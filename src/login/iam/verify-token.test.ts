@@ -4,9 +4,8 @@ import { test } from 'node:test'
 import { Signer } from '@aws-sdk/rds-signer'
 import { parseAwsConfig } from '../../aws/config.ts'
 import { deriveSigningKey } from '../../aws/sigv4.ts'
-import { parseVerifier } from '../../wire/pgwire/scram.ts'
 import { verifierOfPassword } from '../../wire/pgwire/scram-client.ts'
-import { sealVerifier, unsealVerifier } from './sealed-verifier.ts'
+import { unsealVerifier } from './sealed-verifier.ts'
 import { verifyToken, type TokenContext } from './verify-token.ts'
 
 const credentials = { accessKeyId: 'DUMMYKEY', secretAccessKey: 'a dummy secret' }
@@ -122,12 +121,13 @@ test('an STS token cannot choose the address or the action of the request', asyn
 })
 
 test('only its own cluster can open a sealed verifier, and recover the former one', () => {
-  const [key, former] = [randomBytes(32), verifierOfPassword('old', randomBytes(16), 4096)]
-  const sealed = sealVerifier(key, former)
-  assert.equal(unsealVerifier(key, sealed)?.former, former)
-  assert(parseVerifier(sealed)?.salt.includes('SCRAM') === false)
+  const key = Buffer.alloc(32, 7)
+  const sealed =
+    'SCRAM-SHA-256$4096:tRq9cEemRpdXGfXFr02WLoshUvMpDZqPA54zPZv8axydHxDK/w==$JV2IPamxAd0F5bN1PM9CUq0VeKJ1Doj5nPheBSJ8uSk=:lo73zyy+aVSAC9zE7oa+u5ZojTe1M83fxJPusFLCT6g='
+  assert.equal(unsealVerifier(key, sealed)?.former, 'md5former')
   assert.equal(unsealVerifier(randomBytes(32), sealed), undefined)
-  assert.equal(unsealVerifier(key, former), undefined)
-  assert.equal(unsealVerifier(key, sealVerifier(key, null))?.former, null)
-  for (const length of [256, 257, 500]) assert(sealVerifier(key, 'x'.repeat(length)).length <= 512)
+  assert.equal(unsealVerifier(key, verifierOfPassword('old', randomBytes(32), 4096)), undefined)
+  const withoutFormer =
+    'SCRAM-SHA-256$4096:0/3+JpeIWySQcJQ/Zlj5du/mhJq7ID/NLNgchQ==$T+BXZ1Gzd1aoj+ZtJj8TCGSWzm1phQOy+YpQam5IA5g=:sqXr8Jzfk3RRnvsboAI/LcH9aGTbk+LcyKUYoamSd9k='
+  assert.equal(unsealVerifier(key, withoutFormer)?.former, null)
 })

@@ -97,7 +97,7 @@ export interface NodeService
   isDrained(): boolean
   secrets(): ClusterSecrets
   awsConfig(): AwsConfig | undefined
-  clusterVersion(): number
+  delegateLogin(role: string): Promise<string>
   readonly queryRoles: Query
   readonly queryTickets: Query
   enterDatabase(name: string): Promise<boolean>

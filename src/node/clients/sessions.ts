@@ -53,7 +53,6 @@ export interface SessionsOptions {
   readonly dataDir: string
   /** Returns the current contents of aws.json, or undefined if the cluster has none. */
   readonly awsConfig: () => AwsConfig | undefined
-  readonly clusterVersion: () => number
   readonly log: NodeLog
   /** Handles a cancel request for a session on another node. */
   readonly cancelElsewhere: (pid: number, secret: Buffer) => Promise<void>
@@ -132,7 +131,7 @@ const openRouting = async (options: SessionsOptions, roles: Query) => {
 
 /** Returns the calls of the NodeService that only pass on to another part of the node. */
 const delegationsOf = (options: SessionsOptions, connections: Connections) => {
-  const { running, dataDir, secrets, awsConfig, clusterVersion } = options
+  const { running, dataDir, secrets, awsConfig } = options
   const { nodeApi, databases, inspector, slots } = running
   return {
     whenApplied: nodeApi.whenApplied,
@@ -147,7 +146,7 @@ const delegationsOf = (options: SessionsOptions, connections: Connections) => {
     isServing: () => nodeApi.serving,
     secrets,
     awsConfig,
-    clusterVersion,
+    delegateLogin: running.server.delegateLogin,
     enterDatabase: async (name) => (await databases.enter(name)) !== undefined,
     isReadOnly: (user, database) => databases.defaults.isReadOnly(user, database),
     databaseResult: databases.result,

@@ -34,6 +34,7 @@ import { databasesMax, subscriptionsMax, userSlotsMax } from '../util/limits.ts'
 import { excludedOrigins } from '../catalog/install.ts'
 import { agentRole } from '../catalog/agent-role.ts'
 import { setAgentPassword } from './agent-password.ts'
+import { DelegatedLogins } from './delegated-logins.ts'
 import { rollBackLeftovers } from './prepared-transactions.ts'
 import { separateRowIdentifiers } from './row-identifiers.ts'
 
@@ -118,6 +119,7 @@ export interface LocalServer {
   connectSpare(name: string, database?: string, settings?: Readonly<Record<string, string>>): Promise<pg.Client>
   /** Returns true for the backend of a connection from {@link connect}. */
   isEssential(pid: number): boolean
+  readonly delegateLogin: DelegatedLogins['delegate']
   /**
    * Reloads the user's settings.
    * @throws AllwriteError configuration if they are invalid; the previous settings stay in effect
@@ -254,6 +256,12 @@ function createSettingsWriter({ dataDir, nodesHere, defaults, onSettings }: Serv
   }
 }
 
+function delegatingLogins(postgres: PostgresServer, dataDir: string, reload: () => Promise<void>) {
+  const logins = new DelegatedLogins(dataDir, reload)
+  void postgres.exited.then(() => logins[Symbol.dispose]())
+  return (role: string) => logins.delegate(role)
+}
+
 export const startServer = async (options: ServerOptions): Promise<LocalServer> => {
   const binaries = await locateBinaries(options.pgBin)
   // Backends of the previous agent may still have an appended transaction open. They must exit before any status is
@@ -330,6 +338,7 @@ export const startServer = async (options: ServerOptions): Promise<LocalServer> 
     socketPath,
     sessionsMax,
     ...connections,
+    delegateLogin: delegatingLogins(postgres, options.dataDir, reloadFiles),
     reload,
   }
 }

@@ -258,10 +258,8 @@ class ThreadPool implements Pool {
       sealKey: options.keys.sealKey,
       tokens: new TokenLogin({
         keys: options.keys,
-        database: options.database,
         config: () => options.awsConfig?.(),
         read: async (sql) => (await siblings.call('first', 'lookup', sql))[0],
-        node: () => options.routes.any(new Set()),
         log: (fields, message) => options.log.info(fields, message),
       }),
     }

@@ -25,18 +25,17 @@ import {
   parameterStatus,
   readyForQueryIdle,
 } from '../../../wire/pgwire/login-messages.ts'
-import { hasExternalRule } from '../../../wire/hba/match.ts'
+import { parseVerifier, sha256, type ScramKeys } from '../../../wire/pgwire/scram.ts'
 import type { StartupMessage } from '../../../wire/pgwire/startup.ts'
 import { connectBackend } from '../../session/backend/connect.ts'
 import type { Backend, BackendOptions } from '../../session/backend/connect.ts'
 import { attestationVerifier, attestsExternalLogin } from '../../../login/attestation.ts'
 import { LoginAudit, type AuditLog, type Proof } from '../../../login/audit.ts'
+import { passwordFailure } from '../../../login/authenticate.ts'
 import { ClosedError } from '../../../login/byte-reader.ts'
 import { identifyClient, type Admission } from '../../../login/identify.ts'
 import { verifyProxyToken, proxyRole, proxyTokenParameter } from '../../../login/proxy-token.ts'
 import { presentedReceipt, receiptName, signReceipt, verifyReceipt } from '../../../login/receipt.ts'
-import type { ServerCredentials } from '../../../login/server-login.ts'
-import type { AuthenticatedClient, TemporaryVerifiers } from './temporary-verifiers.ts'
 import { passCancel } from './cancel.ts'
 import type { CancelRegistry } from './cancel.ts'
 import { catchUpBriefly } from '../../session/transaction/retry.ts'
@@ -63,7 +62,8 @@ export interface LoginContext extends Admission {
   readonly vouchKeys: () => readonly Buffer[]
   /** Returns the keys of receipts, the current one first. Without them, the node neither issues nor accepts receipts. */
   readonly receiptKeys?: () => readonly Buffer[]
-  readonly verifiers?: Pick<TemporaryVerifiers, 'login'>
+  /** Makes the server accept the returned password for the role. Without it, only the role's SCRAM keys open a backend. */
+  readonly delegateLogin?: (user: string) => Promise<string>
   readonly nodeApi: Pick<NodeApi, 'serving' | 'applied' | 'catchUp' | 'isCutOff'>
   /** Returns true if the node is draining and admits no new sessions. */
   readonly drained: () => boolean
@@ -204,6 +204,13 @@ const refusalOf = (error: unknown): AllwriteError =>
     ? error
     : new AllwriteError('internal', 'internal error during login', { cause: error })
 
+interface AuthenticatedClient {
+  readonly oid: number
+  readonly keys: ScramKeys
+  /** False if the client has presented a receipt or attestation keys. */
+  readonly hasCurrentKeys: boolean
+}
+
 interface Attempt {
   readonly clientAddress: string
   readonly vouched: boolean
@@ -316,15 +323,50 @@ const identify = async (
     },
   })
   assert(role !== undefined, 'only an existing role is authenticated')
-  const { oid, memberOf } = role
+  const { oid } = role
+  const isMatch = parseVerifier(role.verifier ?? '')?.storedKey.equals(sha256(keys.clientKey)) === true
   const isAttested = attestsExternalLogin(context.sealKey, keys)
-  const isExternal = hasExternalRule(context.rules(), user, memberOf)
   const verifier = isAttested ? attestationVerifier(context.sealKey, 'external') : role.verifier
   const [key] = receiptKeys
   return {
     ...proof,
-    client: { user, oid, keys, verifier: role.verifier, hasReceipt: oid === earlier?.oid, isAttested, isExternal },
+    client: { oid, keys, hasCurrentKeys: isMatch && oid !== earlier?.oid },
     receipt: key && verifier !== null ? signReceipt(key, user, { oid, verifier }) : undefined,
+  }
+}
+
+const unavailable = (cause: unknown): never => {
+  throw new AllwriteError('unavailable', "this node's PostgreSQL server is not available", { cause })
+}
+
+/** Logs in with the client's keys if the server accepts them, and otherwise by a delegated login (ADR 32). */
+const connectAsRole = async (
+  { delegateLogin, lookupRole }: LoginContext,
+  { oid, keys, hasCurrentKeys }: AuthenticatedClient,
+  options: Omit<BackendOptions, 'credentials'>,
+): Promise<Backend> => {
+  const { user } = options
+  if (delegateLogin === undefined) return connectBackend({ ...options, credentials: { kind: 'keys', ...keys } })
+  let isDelegated = false
+  const plainPassword = (): Promise<string> => {
+    isDelegated = true
+    return delegateLogin(user).catch(unavailable)
+  }
+  const connect = (): Promise<Backend> =>
+    connectBackend({ ...options, credentials: { kind: 'keys', ...keys, plainPassword } })
+  if (!hasCurrentKeys) await plainPassword()
+  const backend = await connect().catch((thrown: unknown) => {
+    // The password has changed since the client was checked.
+    if (thrown instanceof AllwriteError && thrown.sqlState === '28P01') return plainPassword().then(connect)
+    throw thrown
+  })
+  try {
+    // A delegated login proves no keys to the server, so it would also admit a new role of the same name.
+    if (!isDelegated || (await lookupRole(user).catch(unavailable))?.oid === oid) return backend
+    throw passwordFailure(user, undefined, 'scram-sha-256')
+  } catch (thrown) {
+    backend.socket.destroy()
+    throw thrown
   }
 }
 
@@ -337,17 +379,12 @@ const openBackend = async (
   client: AuthenticatedClient,
   options: Omit<BackendOptions, 'credentials'>,
 ): Promise<Backend> => {
-  const unavailable = (cause: unknown): never => {
-    throw new AllwriteError('unavailable', "this node's PostgreSQL server is not available", { cause })
-  }
   const ticket = await context.issueTicket().catch(unavailable)
   // The last value of a setting wins, so a ticket supplied by the client is ignored.
   const settings = [...(options.settings ?? []), [ticketSetting, ticket.text] as const]
-  const connect = (credentials: ServerCredentials): Promise<Backend> =>
-    connectBackend({ ...options, settings, credentials })
   let backend: Backend
   try {
-    backend = await (context.verifiers?.login(client, connect) ?? connect({ kind: 'keys', ...client.keys }))
+    backend = await connectAsRole(context, client, { ...options, settings })
   } catch (error) {
     await ticket.voided().catch(unavailable)
     throw error

@@ -4,13 +4,11 @@
  *
  * @module
  */
-import { clusterVersions } from '../../../core/cluster-version.ts'
 import { acceptedSecrets, type ClusterSecrets } from '../../../core/secrets.ts'
 import { roleOf, roleRecordSql } from '../../../login/authenticate.ts'
 import { openHbaSource } from '../../../login/hba-source.ts'
 import { TokenLogin } from '../../../login/iam/token-login.ts'
 import { deriveVouchKey, proxyKeys } from '../../../login/proxy-token.ts'
-import { NodeSession } from '../../../login/node-session.ts'
 import { deriveReceiptKey } from '../../../login/receipt.ts'
 import { remoteThrottle } from '../../../login/throttle.ts'
 import { openTlsSource } from '../../../login/tls.ts'
@@ -24,7 +22,6 @@ import { userSlotsMax } from '../../util/limits.ts'
 import { openNodeNumbers } from '../../util/shared-state.ts'
 import { createCancelRegistry } from '../login/cancel.ts'
 import { createLogins } from '../login/logins.ts'
-import { TemporaryVerifiers } from '../login/temporary-verifiers.ts'
 import { createTickets } from '../login/tickets.ts'
 import { names, type NodeService, type ThreadControl, type ThreadOptions } from '../protocol.ts'
 import { runConnection } from './connection.ts'
@@ -36,17 +33,6 @@ const logOf = (log: Remote<NodeLog>): NodeLog => ({
   warn: (fields, message) => log.notify('warn', fields, message),
   error: (fields, message) => log.notify('error', fields, message),
 })
-
-const openVerifiers = ({ options, node, secrets, log }: ThreadContext): TemporaryVerifiers => {
-  const keys = proxyKeys(secrets)
-  return new TemporaryVerifiers({
-    sealKey: keys.sealKey,
-    read: (sql, values) => node.call('queryRoles', sql, values),
-    openSession: () => NodeSession.openAsProxy(options, options.database, keys),
-    mayKeep: () => node.callSync('clusterVersion') >= clusterVersions['0.6.0'],
-    log,
-  })
-}
 
 /** @throws AllwriteError configuration if pg_hba.conf or the TLS files are unusable */
 export const startSessionThread = async (
@@ -63,8 +49,6 @@ export const startSessionThread = async (
   const keys = proxyKeys(secrets)
   const hba = await openHbaSource(options.hbaFile)
   const cancels = createCancelRegistry(options.node, (pid, secret) => node.call('cancel', pid, secret), options)
-  const verifiers = openVerifiers(context)
-  if (options.index === 0) verifiers.restoreLater()
   const logins = createLogins({
     slots: numbers,
     threads: options.count,
@@ -81,13 +65,11 @@ export const startSessionThread = async (
     sealKey: keys.sealKey,
     vouchKeys: () => acceptedSecrets(secrets()).map(deriveVouchKey),
     receiptKeys: () => acceptedSecrets(secrets()).map(deriveReceiptKey),
-    verifiers,
+    delegateLogin: (user) => node.call('delegateLogin', user),
     tokens: new TokenLogin({
       keys,
-      database: options.database,
       config: () => node.callSync('awsConfig'),
       read: async (sql) => (await node.call('queryRoles', sql))[0]?.['value'],
-      node: () => ({ node: options.node, host: options.host, port: options.port, preamble: new Uint8Array() }),
       log: (fields, message) => log.info(fields, message),
     }),
     rules: () => hba.rules(),
@@ -112,6 +94,6 @@ export const startSessionThread = async (
   link.serve<ThreadControl>(names.node, {
     cancel: (pid, secret) => cancels.cancel(pid, secret),
     reload: () => hba.reload(),
-    stopLogins: () => logins.close().finally(() => verifiers.close()),
+    stopLogins: () => logins.close(),
   })
 }

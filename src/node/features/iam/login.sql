@@ -41,22 +41,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
   SELECT allwrite.derive_signing_key(id, day, region, 'rds-db')
 $$;
 
--- Gives a member of rds_iam a sealed verifier (login/iam/sealed-verifier.ts), if its verifier is still `former`. Returns
--- the verifier that the role has afterwards. An empty string stands for none.
-CREATE OR REPLACE FUNCTION allwrite.seal_verifier(name text, former text, sealed text) RETURNS text
-LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-DECLARE present text;
-BEGIN
-  -- Serializes the calls on this node. Calls on different nodes conflict in certification.
-  LOCK TABLE allwrite.access_key IN SHARE ROW EXCLUSIVE MODE;
-  IF name IN ('allwrite', '@proxyRole@') OR NOT allwrite.logs_in_by_token(name) THEN RETURN ''; END IF;
-  SELECT coalesce(allwrite.real_verifier(r.rolpassword), '') INTO present FROM pg_authid r WHERE r.rolname = name;
-  IF present IS DISTINCT FROM former THEN RETURN present; END IF;
-  PERFORM allwrite.set_verifier(name, sealed);
-  RETURN sealed;
-END $$;
+DROP FUNCTION IF EXISTS allwrite.seal_verifier(text, text, text);
 
 REVOKE ALL ON FUNCTION allwrite.logs_in_by_token(text), allwrite.signing_key(text, text, text),
-  allwrite.derive_signing_key(text, text, text, text), allwrite.seal_verifier(text, text, text) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION allwrite.logs_in_by_token(text), allwrite.signing_key(text, text, text), allwrite.seal_verifier(text, text, text)
-  TO @proxyRole@;
+  allwrite.derive_signing_key(text, text, text, text) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION allwrite.logs_in_by_token(text), allwrite.signing_key(text, text, text) TO @proxyRole@;

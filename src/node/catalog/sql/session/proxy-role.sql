@@ -25,8 +25,6 @@ $$;
 REVOKE ALL ON FUNCTION allwrite.role_record(text), allwrite.close_connections(text[]), allwrite.forget_connections(text[]) FROM PUBLIC;
 GRANT USAGE ON SCHEMA allwrite TO @proxyRole@;
 GRANT EXECUTE ON FUNCTION allwrite.role_record(text), allwrite.close_connections(text[]), allwrite.forget_connections(text[]) TO @proxyRole@;
--- Agents make replicated changes under this role. Neither function reveals a key, or changes who can log in.
-GRANT EXECUTE ON FUNCTION allwrite.set_agent_verifier(oid, boolean), allwrite.restore_verifiers() TO @proxyRole@;
 
 -- After REVOKE CONNECT … FROM PUBLIC, a proxy could open no further control connection to that database, and so could
 -- neither check logins nor resolve commits. A proxy that notices this restores its role's privilege, also on the

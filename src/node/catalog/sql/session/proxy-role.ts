@@ -13,7 +13,7 @@ export const proxyRoleSql = (agentSecret: string): string => {
   const verifier = verifierOfPassword(proxyKeys(() => ({ agentSecret })).password, salt, defaultIterations)
   return (
     sqlFile('catalog/sql/session/encryption.sql') +
-    sqlFile('catalog/sql/session/temporary-verifiers.sql', { proxyRole }) +
+    sqlFile('catalog/sql/session/verifiers.sql') +
     sqlFile('catalog/sql/session/proxy-role.sql', { proxyRole, verifier })
   )
 }
