@@ -195,7 +195,7 @@ export const createApplier = (
     return relation
   }
 
-  const targetOf = async (id: number, right: TablePrivilege): Promise<Target> => {
+  const targetOf = async (rows: RowWriter, id: number, right: TablePrivilege): Promise<Target> => {
     if (targetsState !== context.catalogState()) {
       targets.clear()
       targetsState = context.catalogState()
@@ -203,6 +203,7 @@ export const createApplier = (
     const key = `${id} ${right}`
     const known = targets.get(key)
     if (known !== undefined) return known
+    await rows.flush()
     const found = await findTarget(
       client,
       relationAt(id),
@@ -223,11 +224,12 @@ export const createApplier = (
     return from !== undefined && from <= commit
   }
 
-  const truncate = async (inOpen: InTransaction, message: Buffer, commit: bigint): Promise<void> => {
+  const truncate = async (inOpen: InTransaction, rows: RowWriter, message: Buffer, commit: bigint): Promise<void> => {
+    await rows.flush()
     const { relations: ids, restartIdentity } = parseTruncate(message)
     const named: string[] = []
     for (const id of ids.filter((one) => concerns(one, commit))) {
-      const { relation, scope } = await targetOf(id, 'TRUNCATE')
+      const { relation, scope } = await targetOf(rows, id, 'TRUNCATE')
       named.push(scope + tableOf(relation))
     }
     if (named.length === 0) return
@@ -241,7 +243,11 @@ export const createApplier = (
 
   const changeRow = async (rows: RowWriter, message: Buffer): Promise<void> => {
     const change = parseRowChange(message)
-    await rows.write(await targetOf(message.readUInt32BE(1), rights[change.kind] ?? 'INSERT'), change, message.length)
+    await rows.write(
+      await targetOf(rows, message.readUInt32BE(1), rights[change.kind] ?? 'INSERT'),
+      change,
+      message.length,
+    )
   }
 
   const onMissingRow = ({ relation }: Target, { kind }: RowChange): void =>
@@ -281,10 +287,8 @@ export const createApplier = (
       const message = await nextMessage()
       if (message[0] === MessageType.commit) return endLsnOfCommit(message)
       if (!isOurs(message, commit)) continue
-      if (message[0] === MessageType.truncate) {
-        await rows.flush()
-        await truncate(inOpen, message, commit)
-      } else await changeRow(rows, message)
+      if (message[0] === MessageType.truncate) await truncate(inOpen, rows, message, commit)
+      else await changeRow(rows, message)
     }
   }
 
@@ -318,7 +322,7 @@ export const createApplier = (
     let count = 0
     const attempt = transactions.attempt(async (inOpen) => {
       await inOpen((open) => open.query(asReplica))
-      const rows = createRowWriter({ inOpen, catchUp: context.catchUp, onMissingRow })
+      await using rows = createRowWriter({ inOpen, catchUp: context.catchUp, onMissingRow })
       let commit: bigint | undefined = first
       let end = progress
       while (commit !== undefined) {

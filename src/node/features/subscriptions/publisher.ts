@@ -146,7 +146,9 @@ const publisherOf = (client: pg.Client): Publisher => {
 
   /** Creates a FIFO queue that pauses the socket while it is full. */
   const queueOf = (): Queue => {
-    const items: Buffer[] = []
+    let items: Buffer[] = []
+    /** The oldest items, in reverse order. `shift` would move all items of a long array. */
+    let oldest: Buffer[] = []
     let bytes = 0
     let wake: () => void = () => undefined
     onEnded.add(() => wake())
@@ -158,14 +160,15 @@ const publisherOf = (client: pg.Client): Publisher => {
         wake()
       },
       take() {
-        const item = items.shift()
+        if (oldest.length === 0) [oldest, items] = [items.toReversed(), []]
+        const item = oldest.pop()
         if (item === undefined) return undefined
         bytes -= item.length
         if (bytes <= unreadBytesMax) wire.stream.resume()
         return item
       },
       get ready() {
-        return items.length > 0
+        return oldest.length + items.length > 0
       },
       arrived: () => new Promise((resolve) => (wake = resolve)),
     }

@@ -1,18 +1,18 @@
 /**
  * Applies a publisher's row changes to their tables, in order.
  *
- * Changes are buffered and pipelined. A change that finds no row needs further statements before the next one may run,
+ * Changes are buffered and pipelined, and the next buffer fills while the server runs the previous one. A change that finds no row needs further statements before the next one may run,
  * so its pipeline is then rolled back to a savepoint, and repeated one statement at a time.
  *
  * @module
  */
 import { quoteIdentifier } from '../../../core/quote.ts'
 import type { RowChange } from '../../../wire/pgoutput/messages.ts'
-import { rowChangeSql, tableOf, textOf, type InTransaction, type SqlStatement } from '../../feature-api.ts'
-import { runPipeline } from './pipeline.ts'
+import { keyColumns, rowChangeSql, tableOf, textOf, type InTransaction, type SqlStatement } from '../../feature-api.ts'
+import { createPipeline, type PipelinedStatement } from './pipeline.ts'
 import type { Target } from './target.ts'
 
-const bufferedMax = 1_000
+const bufferedMax = 250
 const bufferedBytesMax = 1024 * 1024
 
 type Update = Extract<RowChange, { kind: 'update' }>
@@ -74,10 +74,46 @@ function statementsFor(target: Target, change: RowChange): SqlStatement[] {
   return statements.filter((statement) => statement !== undefined)
 }
 
+/** A statement whose text is the same for all rows, and the column of each of its parameters. */
+interface Template {
+  readonly text: string
+  readonly columns: readonly number[]
+}
+
+const templates = new WeakMap<Target, Partial<Record<RowChange['kind'], Template | null>>>()
+
+/** Builds the first statement for a row whose values are their own column numbers. Returns null if its text depends on the values. */
+function templateOf(target: Target, kind: RowChange['kind']): Template | null {
+  if (kind !== 'insert' && keyColumns(target.relation, target.keyNames).length === 0) return null
+  const row = target.relation.columns.map((_, i) => Buffer.from(String(i)))
+  const [sql] = statementsFor(
+    target,
+    kind === 'delete'
+      ? { kind, old: row, oldIsKey: true, new: undefined }
+      : { kind, old: undefined, oldIsKey: false, new: row },
+  )
+  return sql === undefined ? null : { text: sql.text, columns: sql.values.map(Number) }
+}
+
+/** Returns the first of {@link statementsFor}, and reuses its text if it can. */
+function firstStatement(target: Target, change: RowChange): PipelinedStatement | undefined {
+  // An update assigns fewer columns if it has an old row, or an unchanged TOAST value.
+  if (change.kind !== 'update' || (change.old === undefined && !change.new.includes(undefined))) {
+    const template = (templates.getOrInsertComputed(target, () => ({}))[change.kind] ??= templateOf(
+      target,
+      change.kind,
+    ))
+    const row = change.kind === 'delete' ? change.old : change.new
+    if (template !== null) return { text: template.text, values: template.columns.map((i) => row[i] ?? null) }
+  }
+  const [sql] = statementsFor(target, change)
+  return sql && { text: sql.text, values: sql.values.map((value) => (value === null ? null : Buffer.from(value))) }
+}
+
 export interface RowWriter {
-  /** Buffers a change whose message has this many bytes, and applies the buffer if it is full. */
+  /** Buffers a change whose message has this many bytes, and starts to apply the buffer if it is full. */
   write(target: Target, change: RowChange, bytes: number): Promise<void>
-  /** Applies the buffered changes. */
+  /** Resolves when all changes have been applied, and the connection is free. */
   flush(): Promise<void>
 }
 
@@ -88,12 +124,20 @@ export interface RowWriterOptions {
   readonly onMissingRow: (target: Target, change: RowChange) => void
 }
 
-const command = (text: string): SqlStatement => ({ text, values: [] })
+interface Buffered {
+  readonly target: Target
+  readonly change: RowChange
+  readonly first: PipelinedStatement
+}
+
+const savepoint: PipelinedStatement = { text: 'SAVEPOINT pipeline', values: [] }
 
 /** Creates the writer of one transaction. */
-export function createRowWriter({ inOpen, catchUp, onMissingRow }: RowWriterOptions): RowWriter {
-  let buffered: { target: Target; change: RowChange; statements: SqlStatement[] }[] = []
+export function createRowWriter({ inOpen, catchUp, onMissingRow }: RowWriterOptions): RowWriter & AsyncDisposable {
+  const runPipeline = createPipeline()
+  let buffered: Buffered[] = []
   let bufferedBytes = 0
+  let applying = Promise.resolve()
 
   const findsRow = async (statements: readonly SqlStatement[]): Promise<boolean> => {
     for (const { text, values } of statements)
@@ -101,18 +145,15 @@ export function createRowWriter({ inOpen, catchUp, onMissingRow }: RowWriterOpti
     return false
   }
 
-  const flush = async (): Promise<void> => {
-    const changes = buffered
-    buffered = []
-    bufferedBytes = 0
+  const apply = async (changes: readonly Buffered[]): Promise<void> => {
     if (changes.length > 1) {
-      const first = changes.flatMap(({ statements }) => statements.slice(0, 1))
-      const tags = await inOpen((open) => runPipeline(open, [command('SAVEPOINT pipeline'), ...first]))
+      const tags = await inOpen((open) => runPipeline(open, [savepoint, ...changes.map(({ first }) => first)]))
       const isComplete = !tags.some((tag) => tag.endsWith(' 0'))
       await inOpen((open) => open.query(`${isComplete ? '' : 'ROLLBACK TO pipeline; '}RELEASE pipeline`))
       if (isComplete) return
     }
-    for (const { target, change, statements } of changes) {
+    for (const { target, change } of changes) {
+      const statements = statementsFor(target, change)
       if (await findsRow(statements)) continue
       // Another node may have inserted the row, and this node may not have applied it yet. If catching up needs a row
       // that this transaction has locked, this transaction is aborted.
@@ -121,13 +162,27 @@ export function createRowWriter({ inOpen, catchUp, onMissingRow }: RowWriterOpti
     }
   }
 
+  const startApplying = async (): Promise<void> => {
+    await applying
+    applying = apply(buffered)
+    // The next call throws the error.
+    applying.catch(() => undefined)
+    buffered = []
+    bufferedBytes = 0
+  }
+
   return {
     async write(target, change, bytes) {
-      const statements = statementsFor(target, change)
-      if (statements.length > 0) buffered.push({ target, change, statements })
+      const first = firstStatement(target, change)
+      if (first !== undefined) buffered.push({ target, change, first })
       bufferedBytes += bytes
-      if (buffered.length >= bufferedMax || bufferedBytes >= bufferedBytesMax) await flush()
+      if (buffered.length >= bufferedMax || bufferedBytes >= bufferedBytesMax) await startApplying()
     },
-    flush,
+    async flush() {
+      await startApplying()
+      await applying
+    },
+    // No statement may outlast the transaction, or it would run in the next one.
+    [Symbol.asyncDispose]: () => applying.catch(() => undefined),
   }
 }
