@@ -94,7 +94,8 @@ BEGIN
   END IF;
   -- Disable the event triggers, which reject these commands from any other source.
   PERFORM set_config('session_replication_role', 'replica', true);
-  PERFORM set_config('log_min_error_statement', 'panic', true);
+  -- The statement may contain a password, and so may the context of its warnings.
+  PERFORM set_config('log_min_error_statement', 'panic', true), set_config('log_error_verbosity', 'terse', true);
   RETURN coalesce(facts, '{}');
 END $$;
 

@@ -253,8 +253,9 @@ BEGIN
    WHERE (s.value OPERATOR(pg_catalog.=) pg_catalog.current_setting(s.key, true)) IS NOT TRUE;
   IF settings OPERATOR(pg_catalog.?) 'allwrite.first_oid' THEN PERFORM allwrite.prepare_oids(settings); END IF;
   IF statement OPERATOR(pg_catalog.~*) '\muser\M.*\mmapping\M|\msubscription\M' THEN
-    -- The options contain passwords, so an error must reveal neither the statement nor its context.
+    -- The options contain passwords, so no message may reveal the statement or its context.
     PERFORM pg_catalog.set_config('log_min_error_statement', 'panic', true);
+    PERFORM pg_catalog.set_config('log_error_verbosity', 'terse', true);
     BEGIN
       EXECUTE allwrite.role_call() USING statement;
     EXCEPTION WHEN OTHERS THEN
