@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { withClient } from '#testing/client.ts'
 import { allwriteBin, needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
@@ -154,13 +155,34 @@ test(
   },
 )
 
-test('a subscription copies a table with a generated column from PostgreSQL 15', { skip }, async () => {
-  const table = 'create table line (id int primary key, twice int generated always as (id * 2) stored)'
-  await sql(old.url, table, 'insert into line values (1)', 'create publication lines for table line')
-  await sql(cluster.url, table, `create subscription lines connection $$${old.url}$$ publication lines`)
-  await until('the row is copied', async () => (await value(cluster.url, 'select twice from line')) === 2)
-  await sql(cluster.url, 'drop subscription lines', 'drop table line')
-  await sql(old.url, 'drop publication lines', 'drop table line')
+test('a subscription copies generated columns, names unlogged tables, and forgets old errors', { skip }, async () => {
+  const lines = 'create table line (id int primary key, twice int generated always as (id * 2) stored)'
+  const tables = [lines, 'create table slow (id int)', 'create unlogged table scratch (id int)']
+  await sql(old.url, ...tables, 'insert into line values (1)', 'create publication lines for all tables')
+  await sql(cluster.url, ...tables, 'insert into line values (1)')
+  const notices: unknown[] = []
+  await withClient(cluster.url, (client) =>
+    client
+      .on('notice', ({ message }) => notices.push(message))
+      .query(`create subscription lines connection $$${old.url}$$ publication lines`),
+  )
+  assert.match(String(notices), /"public.scratch" is unlogged on the publisher/)
+  const lastError = (): Promise<unknown> => value(cluster.url, 'select last_error from allwrite.subscriptions')
+  await until('the copy fails', async () =>
+    /duplicate key.*copying table "public.line"/.test(String(await lastError())),
+  )
+  await withClient(cluster.url, async (blocker) => {
+    await blocker.query('begin; lock table slow')
+    await sql(cluster.url, 'delete from line')
+    await until('the error is cleared while the next copy waits', async () => (await lastError()) === null)
+    assert.equal(await value(cluster.url, 'select tables_to_copy::int from allwrite.subscriptions'), 1)
+    await blocker.query('rollback')
+  })
+  assert.equal(await value(cluster.url, 'select twice from line'), 2)
+  await sql(cluster.url, 'drop subscription lines', 'drop table line, slow, scratch')
+  await sql(old.url, 'drop publication lines', 'drop table line, slow, scratch')
+  for (const { dataDir } of cluster.nodes)
+    assert.doesNotMatch(readFileSync(join(dataDir, '..', 'postgres.log'), 'utf8'), /CONTEXT.*SUBSCRIPTION/)
 })
 
 const bigRows = 200_000
@@ -272,6 +294,8 @@ test('a database moves under load while the command and a node are killed', { sk
       /checksums match/,
     )
     assert.deepEqual(await contents(shop), await contents(source))
+    const sorted = `select string_agg(name, ' ' order by name), current_setting('timezone') from person`
+    assert.deepEqual(await sql(shop, sorted), [['adams Émile Ward Young Zhang', 'Europe/Paris']])
     assert.deepEqual(await withClient(shop, (client) => lostRows(load, client)), [])
     const session = `select count(*)::int, current_setting('work_mem'), has_database_privilege('shop', 'temp') from person`
     assert.deepEqual(await sql(loginAs(shop, 'app'), session), [[4, '7MB', false]])

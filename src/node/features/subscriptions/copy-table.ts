@@ -10,7 +10,7 @@ import { parseLsn } from '../../../core/ids.ts'
 import { quoteIdentifier } from '../../../core/quote.ts'
 import type { Relation } from '../../../wire/pgoutput/messages.ts'
 import { asOrigin, assertCurrent, asReplica, RestartStream, type SubscriptionContext } from './apply.ts'
-import { copyIn, tableOf } from '../../feature-api.ts'
+import { copyIn, postgresError, tableOf } from '../../feature-api.ts'
 import { copySource, type TableName } from './publication.ts'
 import type { Publisher } from './publisher.ts'
 import { findTarget } from './target.ts'
@@ -25,6 +25,14 @@ const described = ([schema, name]: TableName, columns: readonly string[]): Relat
   identity: 'd',
   columns: columns.map((column) => ({ name: column, key: true, typeOid: 0, typeModifier: -1 })),
 })
+
+/** Clears the error of an earlier attempt, unless it ends with `unless`. */
+export const forgetError = ({ transactions, facts }: SubscriptionContext, unless?: string): Promise<unknown> =>
+  transactions.run(
+    `UPDATE allwrite.subscription_progress SET error = NULL, error_at = NULL
+      WHERE id = $1 AND error IS NOT NULL AND (pg_catalog.right(error, pg_catalog.length($2::text)) = $2) IS NOT TRUE`,
+    [facts.id, unless],
+  )
 
 /**
  * Makes one attempt to copy the table. Returns undefined if it lost a conflict.
@@ -43,7 +51,10 @@ const copyOnce = async (
   if (lsn == null) throw new AllwriteError('protocol', 'publisher did not return the LSN of its snapshot')
   const { columns, sql } = await copySource(publisher, facts.publications, table)
   const { relation } = await findTarget(client, described(table, columns), facts, ['INSERT'])
-  const attempted = await transactions.attempt(async (inOpen) => {
+  // An error in this table's rows may recur at the end of a long copy, so it stays until the copy has committed.
+  const suffix = ` (while copying table "${table.join('.')}")`
+  await forgetError(context, suffix)
+  const attempt = transactions.attempt(async (inOpen) => {
     await inOpen((open) => assertCurrent(open, facts))
     await inOpen((open) => open.query(asReplica))
     const { rowCount } = await inOpen((open) =>
@@ -57,7 +68,14 @@ const copyOnce = async (
     await inOpen((open) => copyIn(open, into, publisher.copyOut(sql)))
     await inOpen((open) => open.query(asOrigin))
   })
-  return attempted.lost ? undefined : parseLsn(lsn)
+  const { lost } = await attempt.catch((cause: unknown) => {
+    if (cause instanceof RestartStream) throw cause
+    const { message, sqlState, detail, hint } = postgresError(cause)
+    throw new AllwriteError('postgres', message + suffix, { sqlState, cause, detail, hint })
+  })
+  if (lost) return undefined
+  await forgetError(context)
+  return parseLsn(lsn)
 }
 
 /**

@@ -62,6 +62,19 @@ export const publishedTables = async (
   return rows.map((row): TableName => [row['schemaname'] ?? '', row['tablename'] ?? ''])
 }
 
+/** Returns the tables that the publications would have if those tables were not unlogged. */
+export const omittedTables = async (publisher: Publisher, publications: readonly string[]): Promise<string[]> => {
+  const rows = await publisher.query(
+    `SELECT DISTINCT n.nspname || '.' || c.relname AS name
+       FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace, pg_catalog.pg_publication p
+      WHERE c.relkind = 'r' AND c.relpersistence = 'u' AND n.nspname <> 'allwrite' AND p.pubname IN (${listOf(publications)})
+        AND (p.puballtables OR EXISTS (
+              SELECT FROM pg_catalog.pg_publication_namespace s WHERE s.pnpubid = p.oid AND s.pnnspid = n.oid))
+      ORDER BY 1`,
+  )
+  return rows.map((row) => row['name'] ?? '')
+}
+
 export interface CopySource {
   readonly columns: readonly string[]
   /** The COPY … TO STDOUT statement to run on the publisher. */

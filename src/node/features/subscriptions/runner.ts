@@ -16,7 +16,7 @@ import { quoteIdentifier, quoteString } from '../../../core/quote.ts'
 import { MessageType } from '../../../wire/pgoutput/messages.ts'
 import { postgresError } from '../../feature-api.ts'
 import { assertCurrent, createApplier, createReplay, RestartStream, type SubscriptionContext } from './apply.ts'
-import { copyTable } from './copy-table.ts'
+import { copyTable, forgetError } from './copy-table.ts'
 import { versionOf, type TableName } from './publication.ts'
 import type { ChangeStream, Publisher } from './publisher.ts'
 
@@ -93,13 +93,6 @@ const writtenBy = async (publisher: Publisher): Promise<bigint> => {
   const [system] = await publisher.query('IDENTIFY_SYSTEM')
   return parseLsn(system?.['xlogpos'] ?? '0/0')
 }
-
-/** Clears the error of an earlier attempt, which would otherwise be shown until the publisher's next write. */
-const forgetError = ({ transactions, facts }: RunnerOptions): Promise<unknown> =>
-  transactions.run(
-    'UPDATE allwrite.subscription_progress SET error = NULL, error_at = NULL WHERE id = $1 AND error IS NOT NULL',
-    [facts.id],
-  )
 
 /**
  * Applies the stream until the runner is stopped.

@@ -17,7 +17,7 @@ import { settingsSql } from '../../../wire/libpq/connect.ts'
 import { parseConninfo } from '../../../wire/libpq/conninfo.ts'
 import type { PublisherResult, Publishers, PublisherNotice, SubscriptionFacts } from './contract.ts'
 import { RestartStream } from './apply.ts'
-import { checkVersion, missingPublications, publishedTables } from './publication.ts'
+import { checkVersion, missingPublications, omittedTables, publishedTables } from './publication.ts'
 import { connectPublisher, type Publisher } from './publisher.ts'
 import { ApplyFailed, runSubscription } from './runner.ts'
 import {
@@ -72,6 +72,13 @@ const unconnected = {
   message: 'subscription was created, but is not connected',
   hint: 'To initiate replication, you must manually create the replication slot, enable the subscription, and refresh the subscription.',
 } as const
+
+const warnOfOmitted = (tables: readonly string[]): PublisherNotice[] =>
+  tables.map((table) => ({
+    severity: 'WARNING',
+    message: `table "${table}" is unlogged on the publisher, and will not be replicated`,
+    hint: 'Use ALTER TABLE ... SET LOGGED on the publisher, and refresh the subscription.',
+  }))
 
 const listSql = `SELECT allwrite.subscription_facts(s.name)::text AS facts FROM allwrite.subscription s ORDER BY s.name`
 
@@ -224,6 +231,7 @@ export const createSubscriptions = (options: SubscriptionsOptions): Subscription
       notices.push({ severity: 'WARNING', message })
     }
     const published = request.tables === 'none' ? undefined : await publishedTables(publisher, publications)
+    if (published !== undefined) notices.push(...warnOfOmitted(await omittedTables(publisher, publications)))
     if (request.createsSlot && slot !== null) {
       await publisher
         .await(`CREATE_REPLICATION_SLOT ${quoteIdentifier(slot)} LOGICAL pgoutput (SNAPSHOT 'nothing')`)
