@@ -25,6 +25,8 @@ import { rowsOf, type Table } from './tables.ts'
  */
 const partBytesMin = 64 * 2 ** 20
 const partBytesMax = 2 ** 30
+/** A COPY becomes a bulk load only if 256 KiB arrive within a second. A first message of this size ensures that. */
+const pieceBytesMin = 512 * 1024
 const reportEveryMs = 5_000
 
 const prefix = 'table '
@@ -71,6 +73,18 @@ export async function exportSnapshot({ context, database }: Move, withLsn: boole
 export async function readCopiedTables({ target }: Move): Promise<Map<string, string>> {
   const entries = [...(await readEntries<Progress>(target, prefix))]
   return new Map(entries.flatMap(([name, { lsn }]) => (lsn === undefined ? [] : [[name, lsn] as const])))
+}
+
+/** Joins pieces, so that all but the last have at least `bytesMin` bytes. */
+export async function* joinPieces(pieces: AsyncIterable<Buffer>, bytesMin: number): AsyncGenerator<Buffer> {
+  let [held, bytes]: [Buffer[], number] = [[], 0]
+  for await (const piece of pieces) {
+    held.push(piece)
+    if ((bytes += piece.length) < bytesMin) continue
+    yield Buffer.concat(held)
+    ;[held, bytes] = [[], 0]
+  }
+  if (bytes > 0) yield Buffer.concat(held)
 }
 
 /** Splits the output of COPY in text format, in which a newline always ends a row. */
@@ -146,8 +160,6 @@ async function copyRemainder(copy: Copy): Promise<void> {
   )
   const pieces = output[Symbol.asyncIterator]() as AsyncIterator<Buffer>
   const splitter = createSplitter({ next: () => pieces.next().catch(fromSource) })
-  // A COPY becomes a bulk load only if its data arrives promptly.
-  await splitter.hasMore()
   while (progress.lsn === undefined) {
     await target.query(`BEGIN; SET LOCAL allwrite.large_loads = on; ${withoutTriggers}`)
     if (stored?.scan !== scan && (stored !== undefined || table.filter !== null)) await removeRows(copy)
@@ -157,7 +169,8 @@ async function copyRemainder(copy: Copy): Promise<void> {
     let { rows, bytes } = progress
     const bytesMax = table.hasGenerated ? partBytesMax / 4 : partBytesMax
     await pipeline(async function* () {
-      for await (const piece of splitter.take(Math.min(bytesMax, Math.max(partBytesMin, Math.floor(bytes / 4))))) {
+      const part = splitter.take(Math.min(bytesMax, Math.max(partBytesMin, Math.floor(bytes / 4))))
+      for await (const piece of joinPieces(part, pieceBytesMin)) {
         for (let at = piece.indexOf(10); at >= 0; at = piece.indexOf(10, at + 1)) rows += 1
         bytes += piece.length
         copy.onProgress(rows, bytes)

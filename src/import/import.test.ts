@@ -3,7 +3,7 @@ import { Readable } from 'node:stream'
 import { test } from 'node:test'
 import { parseConninfo } from '../wire/libpq/conninfo.ts'
 import { formatConninfo, inParallel } from './connection.ts'
-import { createSplitter } from './copy.ts'
+import { createSplitter, joinPieces } from './copy.ts'
 import { fingerprintOf, parseListing } from './dump.ts'
 
 test('the parts of a copy consist of whole rows, wherever the network splits them', async () => {
@@ -15,6 +15,11 @@ test('the parts of a copy consist of whole rows, wherever the network splits the
     while (await splitter.hasMore()) parts.push((await Array.fromAsync(splitter.take(5))).join(''))
     assert.deepEqual(parts, ['one\ntwo\n', '\nthree and a half\n', 'four\n'])
   }
+})
+
+test('only the last message of a copy is short', async () => {
+  const pieces = Readable.from(['a', 'bc', 'defg', 'h', 'i'].map((text) => Buffer.from(text)))
+  assert.deepEqual((await Array.fromAsync(joinPieces(pieces, 3))).map(String), ['abc', 'defg', 'hi'])
 })
 
 test('a comment and privileges stay with their object, and equal titles are numbered', () => {

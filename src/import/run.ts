@@ -6,7 +6,7 @@
 import { isDeepStrictEqual } from 'node:util'
 import { AllwriteError } from '../core/errors.ts'
 import { checkPlan } from './check.ts'
-import type { Connection } from './connection.ts'
+import { batchesOf, type Connection } from './connection.ts'
 import { copyTables, exportSnapshot, readCopiedTables } from './copy.ts'
 import { catchUp, createSlot, publishTables, slotLag, subscribe } from './feed.ts'
 import { formatFinding } from './finding.ts'
@@ -14,9 +14,16 @@ import { syncGlobals } from './globals.ts'
 import { syncLargeObjects } from './large-objects.ts'
 import { addEntry, createLedger, readEntry, unlessDone } from './ledger.ts'
 import { createDatabase, readLocale } from './locale.ts'
-import { lockImport, makePlan, openMove, readPlan, connectSource } from './plan.ts'
+import { isUserSchema, lockImport, makePlan, namesOf, openMove, readPlan, connectSource } from './plan.ts'
 import type { ImportContext, Move, Plan, Selection } from './plan.ts'
-import { buildIndexes, dumpUnchangedSchema, refreshViews, restoreConstraints, restoreTables } from './schema.ts'
+import {
+  buildIndexes,
+  dumpUnchangedSchema,
+  objectsPerTransaction,
+  refreshViews,
+  restoreConstraints,
+  restoreTables,
+} from './schema.ts'
 import { listTables, type Table } from './tables.ts'
 
 async function begin(context: ImportContext, home: Connection, selection: Selection): Promise<Plan> {
@@ -40,6 +47,17 @@ async function copyMissingTables(move: Move, tables: readonly Table[]): Promise<
   await copyTables(move, snapshot, missing)
 }
 
+/** A plain ANALYZE would include the catalogs. */
+async function analyze({ target, report }: Move): Promise<void> {
+  const tables = await namesOf(
+    target,
+    `SELECT format('%I.%I', n.nspname, c.relname) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+      WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND ${isUserSchema}`,
+  )
+  report(`analyzing tables (${tables.length})`)
+  for (const batch of batchesOf(tables, objectsPerTransaction)) await target.query(`ANALYZE ${batch.join(', ')}`)
+}
+
 async function moveDatabase(move: Move): Promise<void> {
   const { source, target, database } = move
   await createLedger(target)
@@ -55,8 +73,8 @@ async function moveDatabase(move: Move): Promise<void> {
   await restoreTables(move, dump)
   await unlessDone(target, 'rows', () => copyMissingTables(move, tables))
   await buildIndexes(move, dump)
-  await unlessDone(target, 'statistics', () => target.query('ANALYZE'))
   await unlessDone(target, 'subscription', () => subscribe(move))
+  await unlessDone(target, 'statistics', () => analyze(move))
   // An object that the source drops meanwhile fails the comparison. The cutover repeats it in any case.
   await unlessDone(target, 'large objects', () =>
     syncLargeObjects(move).catch((thrown: unknown) => {
