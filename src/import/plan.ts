@@ -110,8 +110,11 @@ export async function listDatabases(context: ImportContext): Promise<string[]> {
     source,
     `SELECT datname FROM pg_database WHERE datallowconn AND datname NOT IN ('template0', 'template1', 'rdsadmin') ORDER BY 1`,
   )
-  const isUnused = names.includes(homeDatabase) && (await isEmpty(context.source, homeDatabase))
-  return names.filter((name) => name !== homeDatabase || !isUnused)
+  if (!names.includes(homeDatabase) || !(await isEmpty(context.source, homeDatabase))) return names
+  // By default, pg_cron keeps the jobs of all databases there.
+  await using home = connectionTo(context.source, homeDatabase)
+  const hasJobs = (await home.query(`SELECT FROM pg_extension WHERE extname = 'pg_cron'`)).length > 0
+  return names.filter((name) => name !== homeDatabase || hasJobs)
 }
 
 /**

@@ -5,6 +5,7 @@
  * @module
  */
 import { AllwriteError } from '../core/errors.ts'
+import { quoteLiteral } from '../core/quote.ts'
 import { batchesOf, connectionTo, type Connection } from './connection.ts'
 import { dumpSchema, type DumpedObject } from './dump.ts'
 import { about, error, warning, type Finding } from './finding.ts'
@@ -35,9 +36,12 @@ const remedyFor = ({ title }: DumpedObject, { hint }: AllwriteError): string =>
 async function trySchema(move: Move, trial: Connection): Promise<Finding[]> {
   const dump = await dumpSchema(move)
   const findings: Finding[] = []
+  // pg_cron can be created only in the database that this setting names.
+  const asTarget = `SELECT set_config('cron.database_name', current_database(), true)
+    WHERE current_setting('cron.database_name') = ${quoteLiteral(move.database.target)}`
   const attempt = async (objects: readonly DumpedObject[]): Promise<AllwriteError | undefined> => {
     const sql = await dump.sqlOf(objects, ['--no-owner', '--no-privileges'])
-    return failureOf(trial.use((client) => client.query(`${withoutTriggers}; ${sql}`)))
+    return failureOf(trial.use((client) => client.query(`${withoutTriggers}; ${asTarget}; ${sql}`)))
   }
   // Policies and user mappings name roles, which do not exist yet.
   const objects = [...dump.preData, ...dump.postData].filter(
