@@ -12,8 +12,9 @@ import { AllwriteError } from '../core/errors.ts'
 import { nodeId, nodeName, position as toPosition, type Position } from '../core/ids.ts'
 import type { Journal } from '../journal/contract.ts'
 import type { Donor, DonorOptions, Peer } from '../node/join/donor.ts'
-import { createRetentionPin, type RetentionPin } from '../node/join/retention-pin.ts'
+import { createRetentionPin } from '../node/join/retention-pin.ts'
 import { findDonor } from '../node/join/provision.ts'
+import { findFirstNeeded } from '../node/order/chunk-tracker.ts'
 import type { BackupManifest } from './archive/catalog.ts'
 
 /** The pseudo node ID under which a copy pins the journal entries that it needs. No node uses it. */
@@ -74,7 +75,7 @@ export const copyLiveNode = async <Data, Result>(
       })
     }
     try {
-      return await use(await copyFrom(options, donor, retentionPin, copyData))
+      return await use(await copyFrom(options, donor, copyData))
     } catch (error) {
       if (attempt === attemptsMax || signal.aborted) throw error
       options.onProgress(`the copy failed, trying again: ${AllwriteError.from(error).message}`)
@@ -85,15 +86,14 @@ export const copyLiveNode = async <Data, Result>(
 const copyFrom = async <Data>(
   { journal, past, wallClock, signal }: LiveCopyOptions,
   donor: Donor,
-  retentionPin: RetentionPin,
   copyData: (donor: Donor) => Promise<CopiedData<Data>>,
 ): Promise<LiveCopy<Data>> => {
   const begun = await donor.position()
-  retentionPin.from(begun)
   const { first } = await journal.tail(signal)
+  const needed = await findFirstNeeded(journal, { first, applied: begun }, signal)
   // Never include the first entry. A node whose journal has it starts from the cluster's template, which the copy lacks
   // (node/join/provision.ts).
-  const from = toPosition(Math.max(2, first, Math.min(begun - windowDefault, (past ?? Infinity) + 1)))
+  const from = toPosition(Math.max(2, first, Math.min(needed, (past ?? Infinity) + 1)))
   const { data, end } = await copyData(donor)
   const certificationLog = await donor.readCertificationLog()
   // Read the tail after the certification results, so that they cover nothing beyond it.

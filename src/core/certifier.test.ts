@@ -3,6 +3,7 @@ import test from 'node:test'
 import { createCertifier } from './certifier.ts'
 import type { Certifier, CertifierOptions, CertificationResult } from './certifier.ts'
 import { AllwriteError, InvariantError } from './errors.ts'
+import { decodeEntry, encodeEntry } from './entry.ts'
 import { incarnation, nodeId, position, xid, type Position } from './ids.ts'
 import { fc } from './testing/property.ts'
 import { keyBytes, KeyFlag } from './writeset.ts'
@@ -193,6 +194,58 @@ test('a large record can pass its chunks, but aborts once its first chunk has le
     const id = { node: nodeId(2), incarnation: incarnation(1), number: 0 }
     assert.equal(certifier.certify(position(1001), { ...id, kind: 'group', records: [record] })[0]!.kind, outcome)
   }
+})
+
+test('a record that was kept alive commits until its last chunk has left the window, with or without keys', () => {
+  for (const keys of [recordOf(5, 1000).keys, new Uint8Array(0)]) {
+    const outcomeWith = (last: (lowWaterMark: number) => number): string => {
+      const certifier = behind(1000, { open })
+      const changes = {
+        kind: 'chunked',
+        transaction: 1,
+        chunks: 2,
+        first: position(5),
+        byteLength: 1,
+        isKeptAlive: true,
+      } as const
+      const record = {
+        ...recordOf(5, 1000),
+        keys,
+        changes: { ...changes, last: position(last(certifier.lowWaterMark)) },
+      }
+      const id = { node: nodeId(2), incarnation: incarnation(1), number: 0 }
+      const entry = decodeEntry(id, encodeEntry({ ...id, kind: 'group', records: [record] }))
+      return certifier.certify(position(1001), entry)[0]!.kind
+    }
+    assert.deepEqual([outcomeWith((mark) => mark + 1), outcomeWith((mark) => mark)], ['commit', 'abort'])
+  }
+})
+
+test('with recalled keys, a transaction from before the horizon gets the same result as with all history', async () => {
+  await fc.assert(
+    fc.property(historyArbitrary, fc.integer({ min: 1, max: 8 }), fc.nat(), (history, window, cut) => {
+      const early = position(cut % (history.length + 1))
+      const isOwn = ({ node }: { node: number }): boolean => node === 1
+      const [whole, short] = [
+        createCertifier({ window, isOwn, open: () => [early] }),
+        createCertifier({ window, isOwn }),
+      ]
+      const results = history.map((entry, i) => whole.certify(position(i + 1), entry))
+      judgeAll(short, history)
+      for (const old of history.flatMap((entry) => (entry.kind === 'group' ? entry.records : [])).slice(-3)) {
+        const record = { ...old, early, late: position(Math.min(history.length, early + (cut % 3))) }
+        const recalled = short.recall(record.keys, early)
+        for (let at = early; !short.retains(recalled.through); at++) {
+          const aborted = results[at]!.flatMap(({ kind }, i) => (kind === 'abort' ? [i] : []))
+          recalled.add(position(at + 1), history[at]!, aborted)
+        }
+        const ordered = { bytes: record.keys.length, includesReads: true }
+        assert.deepEqual(short.renew(record, recalled), whole.renew(record))
+        assert.deepEqual(short.exempt(record, ordered, recalled), whole.exempt(record, ordered))
+      }
+    }),
+    { numRuns: 300 },
+  )
 })
 
 test('history beyond the window is retained only for open transactions and only up to the limit', () => {

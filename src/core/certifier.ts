@@ -21,8 +21,8 @@
  *    late position is never below its early position. The check uses the early position for every record, not only for
  *    those with early-flagged keys, because any key may conflict with an early-flagged *index entry*, and index entries
  *    below the low-water mark are evicted. For example, deleting a parent row conflicts with the KEY SHARE lock taken
- *    for a child row written on another node. The journal retains chunks for one window, so a large record's first chunk
- *    must be above the mark too.
+ *    for a child row written on another node. Nodes stop retaining a large record's chunks one window after the newest, so
+ *    its last chunk must be above the mark too. If the record does not have `isKeptAlive`, its first chunk must be.
  * 3. *certification*: for one of the record's keys, an earlier committed record holds the same key in a conflicting
  *    mode above the read position. The read position is the early one if the index entry is early-flagged, or if the
  *    key is early-flagged and not `locked`; otherwise it is the late one. The result names the first such key and the
@@ -39,7 +39,7 @@
  * A transaction may stay open for longer than the window. Its origin node has read every entry since the transaction
  * began and retains their keys (history-horizon.ts). That node applies the *certification* check to those entries locally, then
  * advances the record's read positions to the last entry checked (`renew`). The outcome is the same as with an
- * unbounded window.
+ * unbounded window. If the node no longer retains those keys, it reads the entries from the journal again (`recall`).
  *
  * The origin node uses the same means to keep its own transactions from conflicting (`exempt`, ADR 89). No result depends on
  * which entries a node counts as its own.
@@ -135,6 +135,14 @@ export interface OrderedKeys {
   readonly includesTracked?: boolean
 }
 
+/** The keys that one record needs from entries before the history horizon. */
+export interface RecalledKeys extends Pick<KeyIndex, 'conflict'> {
+  /** The position of the last entry added. At first it is the record's early position. */
+  readonly through: Position
+  /** Adds the next entry. An aborted record that is missing from `abortedIndexes` can only cause a false conflict. */
+  add(position: Position, entry: Entry, abortedIndexes: readonly number[]): void
+}
+
 export interface Certifier {
   /** Certifies an entry. Returns one result per record of a group, and an empty list for other entries. */
   certify(position: Position, entry: Entry): readonly CertificationResult[]
@@ -142,14 +150,18 @@ export interface Certifier {
   restore(position: Position, entry: Entry, abortedIndexes: Iterable<number>): void
   /**
    * Certifies a long local transaction's record before its append and advances its read positions. Returns the record
-   * unchanged if it is recent, or if it is older than the retained history.
+   * unchanged if it is recent, or if it is older than the retained and recalled history.
    */
-  renew(record: WritesetRecord): RenewalResult
+  renew(record: WritesetRecord, recalled?: RecalledKeys): RenewalResult
   /**
    * Advances a local record's read positions to the last entry if it conflicts only with this agent's own row changes and locks.
    * Otherwise returns it unchanged. The caller must know that the server has ordered the transaction with each of those.
    */
-  exempt(record: WritesetRecord, ordered: OrderedKeys): WritesetRecord
+  exempt(record: WritesetRecord, ordered: OrderedKeys, recalled?: RecalledKeys): WritesetRecord
+  /** Returns whether the keys of all entries after this position are retained. */
+  retains(after: Position): boolean
+  /** Begins to collect the uses of these packed keys after a record's early position. Memory depends only on the keys. */
+  recall(keys: Uint8Array, early: Position): RecalledKeys
   /** The position of the last entry passed to `certify` or `restore`. */
   readonly position: Position
   /** The lowest early position with which a record of the *next* entry can still commit. */
@@ -199,15 +211,15 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
     fences.set(entry.node, { node: entry.node, incarnation: entry.incarnation, position: at })
   }
 
-  const certify = (record: WritesetRecord): CertificationResult => {
-    const lost = firstConflict(index, record)
+  const certify = (record: WritesetRecord, known: KnownKeys): CertificationResult => {
+    const lost = firstConflict(known, record)
     if (lost === undefined) return commit
     const winner = lost.position > lowWaterMarkAt(current) ? nodeId(nodes[lost.position % window]!) : undefined
     return abort('certification', lost.keyIndex, winner, lost.position)
   }
 
   const originOf = (record: WritesetRecord, entry: GroupEntry): Origin => {
-    if (options.isOwn?.(entry) === true) return record.schemaChange ? Origin.ownDdl : Origin.own
+    if (options.isOwn?.(entry) === true) return ownOrigin(record)
     const isTracked = judging && record.schemaChange && options.track?.(current, entry, record) === true
     return isTracked ? Origin.tracked : Origin.other
   }
@@ -228,9 +240,10 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
       if (record.early > record.late || record.late >= current)
         return abort('void', undefined, group.node, fence.position)
       const oldest = beforeChunks(record, record.early)
-      if (record.keys.length > 0 && oldest < lowWaterMark) return abort('too_old', undefined, undefined, lowWaterMark)
+      if ((record.keys.length > 0 && oldest < lowWaterMark) || hasExpired(record, lowWaterMark))
+        return abort('too_old', undefined, undefined, lowWaterMark)
       if (record.keys.length > 0 && oldest < after) throw unjudgeable(current, oldest, after)
-      return certify(record)
+      return certify(record, index)
     })
     group.records.forEach((record, i) => {
       if (results[i]!.kind === 'commit') enter(record, group)
@@ -247,6 +260,8 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
     }
   }
 
+  const retains = (after: Position): boolean => after >= horizon.from
+
   return {
     certify(at, entry) {
       begin(at, entry)
@@ -262,17 +277,21 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
         if (!aborted.has(i)) enter(record, entry)
       })
     },
-    renew(record) {
+    renew(record, recalled) {
       // Leave half of the window as a margin for the time the record takes to reach the journal.
-      if (record.early >= current - window / 2 || record.early < horizon.from) return { kind: 'append', record }
-      const result = certify(record)
+      if (record.early >= current - window / 2 || !retains(recalled?.through ?? record.early))
+        return { kind: 'append', record }
+      const result = certify(record, withRecalled(index, recalled))
       return result.kind === 'abort' ? result : { kind: 'append', record: advanced(record) }
     },
-    exempt(record, ordered) {
-      const isCheckable = horizon.from <= record.early && record.early < current
-      if (!isCheckable || firstConflict(index, record) === undefined) return record
-      return firstConflict(index, record, ordered) === undefined ? advanced(record) : record
+    exempt(record, ordered, recalled) {
+      const isCheckable = retains(recalled?.through ?? record.early) && record.early < current
+      const known = withRecalled(index, recalled)
+      if (!isCheckable || firstConflict(known, record) === undefined) return record
+      return firstConflict(known, record, ordered) === undefined ? advanced(record) : record
     },
+    retains,
+    recall: (keys, early) => createRecalledKeys(keys, early, options.isOwn),
     get position() {
       return current
     },
@@ -284,9 +303,47 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
   }
 }
 
-/** Returns `at`, or the position before a large record's first chunk if that is earlier. */
+/** Returns `at`, or the position before the first chunk of a record without `isKeptAlive` if that is earlier. */
 const beforeChunks = ({ changes }: WritesetRecord, at: Position): Position =>
-  changes.kind === 'chunked' ? position(Math.min(at, changes.first - 1)) : at
+  changes.kind === 'chunked' && !changes.isKeptAlive ? position(Math.min(at, changes.first - 1)) : at
+
+/** Returns whether nodes may have stopped retaining the chunks of a record with `isKeptAlive`. */
+const hasExpired = ({ changes }: WritesetRecord, lowWaterMark: Position): boolean =>
+  changes.kind === 'chunked' && changes.isKeptAlive === true && changes.last <= lowWaterMark
+
+type KnownKeys = Pick<KeyIndex, 'conflict'>
+
+const withRecalled = (index: KeyIndex, recalled: RecalledKeys | undefined): KnownKeys =>
+  recalled === undefined ? index : { conflict: (...key) => index.conflict(...key) || recalled.conflict(...key) }
+
+const createRecalledKeys = (keys: Uint8Array, early: Position, isOwn: CertifierOptions['isOwn']): RecalledKeys => {
+  const wanted = new Set<number>()
+  for (let at = 0; at < keys.length; at += keyBytes) wanted.add(halfAt(keys, at + 4))
+  const index = createKeyIndex()
+  const filtered: Pick<KeyIndex, 'enter'> = {
+    enter(high, low, tag, at, lowWaterMark, origin) {
+      if (wanted.has(low)) index.enter(high, low, tag, at, lowWaterMark, origin)
+    },
+  }
+  let through = early
+  return {
+    get through() {
+      return through
+    },
+    conflict: (...key) => index.conflict(...key),
+    add(at, entry, abortedIndexes) {
+      assert(at === through + 1, 'entries are recalled in journal order, without a gap')
+      through = at
+      if (entry.kind !== 'group') return
+      for (const [i, record] of entry.records.entries()) {
+        const origin = isOwn?.(entry) === true ? ownOrigin(record) : Origin.other
+        if (!abortedIndexes.includes(i)) enterKeys(filtered, record, at, early, origin)
+      }
+    },
+  }
+}
+
+const ownOrigin = (record: WritesetRecord): Origin => (record.schemaChange ? Origin.ownDdl : Origin.own)
 
 const commit: CertificationResult = { kind: 'commit' }
 
@@ -311,7 +368,7 @@ const readTag = LockMode.update | KeyFlag.early | KeyFlag.checkOnly
 const noOrderedKeys: OrderedKeys = { bytes: 0, includesReads: false }
 
 const firstConflict = (
-  index: KeyIndex,
+  index: KnownKeys,
   record: WritesetRecord,
   { bytes, includesReads, includesDdl = false, includesTracked = false } = noOrderedKeys,
 ): { keyIndex: number; position: Position } | undefined => {
@@ -336,7 +393,7 @@ const firstConflict = (
 }
 
 const enterKeys = (
-  index: KeyIndex,
+  index: Pick<KeyIndex, 'enter'>,
   record: WritesetRecord,
   position: Position,
   lowWaterMark: Position,

@@ -7,7 +7,7 @@
  * chunk:  u32 transaction, u32 index, u32 length, bytes
  * kind 5: u32 database OID (not 0), followed by the same fields as a group
  * group:  u32 record count, then for each record
- *   u64 xid, u48 early, u48 late, u8 flags: 1 schemaChange | 2 chunked | 4 notifies,
+ *   u64 xid, u48 early, u48 late, u8 flags: 1 schemaChange | 2 chunked | 4 notifies | 8 isKeptAlive (only if chunked),
  *   u32 key count, 9 bytes per key, then one of
  *   inline:  u32 length, bytes
  *   chunked: u32 transaction, u32 chunks, u48 first, u48 last, u48 byteLength
@@ -35,6 +35,7 @@ const scopes = { none: 0, all: 1, tables: 2 } as const
 const schemaChangeFlag = 1
 const chunkedFlag = 2
 const notifiesFlag = 4
+const keptAliveFlag = 8
 const recordHeadBytes = 8 + 6 + 6 + 1 + 4
 const chunkedBytes = 4 + 4 + 6 + 6 + 6
 /** The size of a record with no keys and no changes. Used to bound the record count before allocating anything. */
@@ -188,6 +189,7 @@ const putRecord = (out: Cursor, record: WritesetRecord): void => {
   out.bytes[out.at++] =
     (record.schemaChange ? schemaChangeFlag : 0) |
     (changes.kind === 'chunked' ? chunkedFlag : 0) |
+    (changes.kind === 'chunked' && changes.isKeptAlive ? keptAliveFlag : 0) |
     (record.notifies ? notifiesFlag : 0)
   putU32(out, keys.length / keyBytes)
   out.bytes.set(keys, out.at)
@@ -265,26 +267,28 @@ const takeRecord = (input: Input): WritesetRecord => {
   const late = takePosition(input)
   if (early > late) throw corrupt(input, `its early position ${early} is greater than its late position ${late}`)
   const flags = takeU8(input)
-  if ((flags & ~(schemaChangeFlag | chunkedFlag | notifiesFlag)) !== 0) throw corrupt(input, `its flags are ${flags}`)
+  const isChunked = (flags & chunkedFlag) !== 0
+  const known = schemaChangeFlag | chunkedFlag | notifiesFlag | (isChunked ? keptAliveFlag : 0)
+  if ((flags & ~known) !== 0) throw corrupt(input, `its flags are ${flags}`)
   const keys = takeBytes(input, takeU32(input) * keyBytes)
   for (let at = keyBytes - 1; at < keys.length; at += keyBytes) {
     if (keys[at]! > keyTagMask) throw corrupt(input, `a key has flags ${keys[at]}`)
   }
-  const changes = (flags & chunkedFlag) === 0 ? takeInline(input) : takeChunked(input)
+  const changes = isChunked ? takeChunked(input, flags) : takeInline(input)
   const notifies = (flags & notifiesFlag) === 0 ? {} : { notifies: true as const }
   return { xid: id, early, late, schemaChange: (flags & schemaChangeFlag) !== 0, ...notifies, keys, changes }
 }
 
 const takeInline = (input: Input): InlineChanges => ({ kind: 'inline', bytes: takeBytes(input, takeU32(input)) })
 
-const takeChunked = (input: Input): ChunkedChanges => {
+const takeChunked = (input: Input, flags: number): ChunkedChanges => {
   const transaction = takeU32(input)
   const chunks = takeU32(input)
   const first = takePosition(input)
   const last = takePosition(input)
   const changes: ChunkedChanges = { kind: 'chunked', transaction, chunks, first, last, byteLength: takeU48(input) }
   if (chunksDoNotFit(changes)) throw corrupt(input, `${chunks} chunks cannot occupy positions ${first} to ${last}`)
-  return changes
+  return (flags & keptAliveFlag) === 0 ? changes : { ...changes, isKeptAlive: true }
 }
 
 const chunksDoNotFit = ({ chunks, first, last }: ChunkedChanges): boolean =>

@@ -1,7 +1,8 @@
 /**
  * The certifier's history horizon: how far back a node retains keys. It always covers the certification window, and
  * extends further while a local transaction that began before the window is still open. Certification of journal
- * entries never looks beyond the window, so the horizon may differ between nodes.
+ * entries never looks beyond the window, so the horizon may differ between nodes. A transaction that began before the
+ * horizon has the missing entries read from the journal at its commit.
  *
  * @module
  */

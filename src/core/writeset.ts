@@ -120,6 +120,11 @@ export interface ChunkedChanges {
   readonly first: Position
   readonly last: Position
   readonly byteLength: number
+  /**
+   * Set if each chunk is at most one certification window after the previous one. Only the last chunk must then be within the
+   * window of the record (ADR 130). Requires cluster version 6.
+   */
+  readonly isKeptAlive?: true
 }
 
 /** A statement that is replicated as SQL text, with all the session state that its meaning depends on. */

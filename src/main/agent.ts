@@ -7,10 +7,12 @@
  *
  * @module
  */
+import { statfsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import pino from 'pino'
 import { createAwsConfigSource } from '../aws/config.ts'
-import { nodeBindAddresses, readAgentConfig } from '../control/config/agent-config.ts'
+import { nodeBindAddresses, readAgentConfig, type AgentConfig } from '../control/config/agent-config.ts'
+import { pathsOf } from '../control/data-dir/cluster-dir.ts'
 import { openChannel } from '../control/ipc/channel.ts'
 import { requestSupervisor } from '../control/ipc/control-client.ts'
 import { globalDatabaseRows } from '../control/regions/global-database.ts'
@@ -31,6 +33,7 @@ import { connectFileJournal } from '../journal/file/client.ts'
 import { startLogRotation } from '../postgres/index.ts'
 import { appVerifier } from '../node/server/app-role.ts'
 import type { RunningNode } from '../node/node.ts'
+import type { JournalSpace } from '../node/order/uploads.ts'
 import type { NodeStatus } from '../node/status.ts'
 import { flushUnsynced } from '../node/join/unsynced.ts'
 import { startNode } from '../node/start-node.ts'
@@ -62,6 +65,15 @@ const { sendMessage: send, sendFinalMessage: sendFinal } = await openChannel({
 /** Rereads the configuration until the cluster has reached the newest version. */
 const followClusterVersion = (version: number) => (): number =>
   version < newestClusterVersion ? (version = readAgentConfig(path).clusterVersion) : version
+
+const journalSpaceOf = ({ nodeDir, journalCap, journalSegment }: AgentConfig): JournalSpace => {
+  const directory = pathsOf(dirname(nodeDir)).journal
+  const freeBytes = (): number => {
+    const { bavail, bsize } = statfsSync(directory)
+    return bavail * bsize
+  }
+  return { capBytes: journalCap, segmentBytes: journalSegment, directory, freeBytes }
+}
 
 const run = async (): Promise<void> => {
   if (path === '') throw new AllwriteError('configuration', 'usage: agent CONFIG.json')
@@ -270,6 +282,7 @@ const run = async (): Promise<void> => {
     },
     copyRate: config.copyRate,
     slotWalBytesMax: config.slotWal,
+    journalSpace: journalSpaceOf(config),
     verifyEveryMs: config.verifyEvery ?? undefined,
     keepsPast: config.backtrackWindow !== null,
     log,

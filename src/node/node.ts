@@ -19,6 +19,7 @@ import { Agent } from 'node:http'
 import { join } from 'node:path'
 import type { AwsConfig } from '../aws/config.ts'
 import { windowDefault } from '../core/certifier.ts'
+import { clusterVersions } from '../core/cluster-version.ts'
 import { AllwriteError, assert } from '../core/errors.ts'
 import {
   incarnation as toIncarnation,
@@ -51,6 +52,8 @@ import { RequiredPosition } from './api/required-position.ts'
 import type { Inconsistency, NodeLog, NodeStatus } from './status.ts'
 import type { DiagnosticApply } from './order/executor.ts'
 import type { KeyChanges } from './order/key-changes.ts'
+import { createReaderPacing } from './coordination/reader-pacing.ts'
+import type { JournalSpace } from './order/uploads.ts'
 import { createOrder } from './order/order.ts'
 import { findDiscontinuity } from './recovery/continuation.ts'
 import { continueXidLineage } from './recovery/lineage.ts'
@@ -135,6 +138,8 @@ export interface NodeOptions {
   readonly keepsPast?: boolean
   /** The maximum WAL that a user's replication slot may retain, in bytes. */
   readonly slotWalBytesMax: number
+  /** Limits the size of this node's transactions. Absent if it never accepts clients. */
+  readonly journalSpace?: JournalSpace
   readonly diagnosticApply?: DiagnosticApply | undefined
   readonly verifyEveryMs?: NodeServices['verifyEveryMs']
   readonly log: NodeLog
@@ -410,7 +415,11 @@ function openQuarantine(core: Core, { adminQuery }: StartedServer): BaseParts['q
 const isServing = ({ health, quarantine }: BaseParts): boolean =>
   health.state === 'serving' && quarantine.reason === undefined
 
-function openOrder(base: BaseParts, onBusy: NodeServices['onBusy']): NodeServices['order'] {
+function openOrder(
+  base: BaseParts,
+  onBusy: NodeServices['onBusy'],
+  peers: NodeServices['peers'],
+): NodeServices['order'] {
   const { options, later, closing, keepsHistory, fatal, inconsistent } = base
   const { numbers, inspector, start, tail, incarnation } = base
   const { node, journal, nodeDir } = options
@@ -426,6 +435,13 @@ function openOrder(base: BaseParts, onBusy: NodeServices['onBusy']): NodeService
 
   return createOrder({
     keepResultsFrom,
+    space: options.journalSpace,
+    whenOthersRead: createReaderPacing({
+      peers,
+      others: () => base.topology().others.filter(base.topology().isNear),
+      read: () => (isServing(base) ? later.order().read : null),
+    }),
+    mayKeepAlive: () => options.clusterVersion() >= clusterVersions['0.6.0'],
     numbers,
     node,
     incarnation,
@@ -455,8 +471,8 @@ function createServices(base: BaseParts, clients: NodeServices['clients']): Node
   const { incarnation, inspector, blockers, quarantine } = base
   const { node, nodeDir, journal, log } = options
   const onBusy = (busy: boolean): void => (busy ? blockers.begin() : blockers.end())
-  const order = openOrder(base, onBusy)
   const peers = createPeerRequests({ ...options, after: callLater })
+  const order = openOrder(base, onBusy, peers)
   return {
     node,
     incarnation,

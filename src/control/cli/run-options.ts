@@ -67,7 +67,7 @@ export const withRunOptions = (command: Command): Command =>
     .addOption(
       checkedOption(
         '--journal-cap <size>',
-        'maximum size of the journal (default: 16GiB)',
+        'maximum size of the journal; a transaction can use three quarters of it (default: 16GiB)',
         'ALLWRITE_JOURNAL_CAP',
         parseSize,
       ),

@@ -8,6 +8,8 @@ import * as v from 'valibot'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeId } from '../../core/ids.ts'
 import { lenient, listOf, text, wholeNumber } from '../../core/json-schema.ts'
+import { capBytesDefault } from '../../journal/file/retention.ts'
+import { segmentBytesDefault } from '../../journal/file/segment.ts'
 import { readJsonAs } from '../json.ts'
 import { defaultRegion } from '../regions/epochs.ts'
 import { hostAt, parseLogFormat } from './options.ts'
@@ -57,6 +59,9 @@ export const agentConfigSchema = v.object({
   /** The maximum rate at which this node copies from a donor, in bytes per second. */
   copyRate: wholeNumber,
   slotWal: wholeNumber,
+  /** The journal's maximum size on this machine, and that of a segment, in bytes. A supervisor of release 0.5.0 omits them. */
+  journalCap: v.optional(wholeNumber, capBytesDefault),
+  journalSegment: v.optional(wholeNumber, segmentBytesDefault),
   /** How long old row versions are kept for backtrack, in ms. If null, none are kept. */
   backtrackWindow: v.nullish(wholeNumber, null),
   /** The interval between scheduled verifications, in ms. If null, this node starts none. */

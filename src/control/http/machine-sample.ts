@@ -10,7 +10,7 @@ import { join } from 'node:path'
 import { readBackupRanges, readBackupState, type BackupPoint } from '../../backup/backup-state.ts'
 import type { MachineFiles } from '../../console/server/cluster.ts'
 import { parseEtcdAddress } from '../../journal/etcd/address.ts'
-import { capBytesDefault, retainBytesDefault } from '../../journal/file/retention.ts'
+import { effectiveCapBytes, retainBytesDefault } from '../../journal/file/retention.ts'
 import { ownEtcd, pathsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import { credentialFiles } from '../machines/credentials.ts'
 import type { MachineSample } from './metrics.ts'
@@ -60,8 +60,7 @@ export function readMachineFiles(cluster: Directory, options: Options): MachineF
 }
 
 const retainBytesOf = (options: Options): number => options.journalRetainBytes ?? retainBytesDefault
-const capBytesOf = (options: Options): number =>
-  Math.max(options.journalCapBytes ?? capBytesDefault, retainBytesOf(options))
+const capBytesOf = (options: Options): number => effectiveCapBytes(options.journalCapBytes, options.journalRetainBytes)
 
 function certificatesOf({ dir, file }: Directory, options: Options) {
   const { root } = pathsOf(dir)

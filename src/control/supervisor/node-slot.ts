@@ -6,6 +6,8 @@
 import * as v from 'valibot'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeId } from '../../core/ids.ts'
+import { effectiveCapBytes } from '../../journal/file/retention.ts'
+import { segmentBytesDefault } from '../../journal/file/segment.ts'
 import { processActivity, stopLeftoverServer } from '../../postgres/index.ts'
 import { agentConfigSchema, type AgentConfig } from '../config/agent-config.ts'
 import { createChild, type Child } from './child.ts'
@@ -370,6 +372,8 @@ function agentConfig(
     ],
     copyRate: options.copyRateBytes,
     slotWal: options.slotWalBytes,
+    journalCap: effectiveCapBytes(options.journalCapBytes, options.journalRetainBytes),
+    journalSegment: options.journalSegmentBytes ?? segmentBytesDefault,
     backtrackWindow: options.backtrackMs ?? null,
     verifyEvery: options.verifyEveryMs ?? null,
     listenHost,

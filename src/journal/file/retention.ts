@@ -15,6 +15,10 @@ export const retainBytesDefault = 4 * 1024 ** 3
  */
 export const capBytesDefault = 16 * 1024 ** 3
 
+/** Returns the cap that applies, which is never less than the retained size. */
+export const effectiveCapBytes = (capBytes = capBytesDefault, retainBytes = retainBytesDefault): number =>
+  Math.max(capBytes, retainBytes)
+
 export interface RetentionLimits {
   readonly retainBytes: number
   readonly capBytes: number

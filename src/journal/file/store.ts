@@ -35,7 +35,7 @@ import type { AppendOutcome, Group, Request } from './group.ts'
 import { decodeHeader, encodeHeader, haveSameLineage, identityBytes } from './header.ts'
 import { recover } from './recover.ts'
 import type { Log } from './recover.ts'
-import { capBytesDefault, planTrim, Reporters, retainBytesDefault } from './retention.ts'
+import { effectiveCapBytes, planTrim, Reporters, retainBytesDefault } from './retention.ts'
 import type { RetentionLimits } from './retention.ts'
 import { RecordRing, ringBytesDefault } from './ring.ts'
 import type { RecordRun } from './ring.ts'
@@ -176,7 +176,7 @@ export class Store implements Appender, AsyncDisposable {
     this.#segmentBytes = options.segmentBytes ?? segmentBytesDefault
     const retainBytes = options.retainBytes ?? retainBytesDefault
     this.#retainMs = options.retainMs
-    this.#limits = { retainBytes, capBytes: Math.max(options.capBytes ?? capBytesDefault, retainBytes) }
+    this.#limits = { retainBytes, capBytes: effectiveCapBytes(options.capBytes, retainBytes) }
     this.#nowMs = options.nowMs ?? (() => performance.now())
     this.#log = options.log ?? (() => {})
     this.#onFatal = options.onFatal ?? (() => {})
@@ -270,7 +270,13 @@ export class Store implements Appender, AsyncDisposable {
 
   /** Returns the segment header from which a copy of the newest entries starts. */
   async header(): Promise<Buffer> {
-    const bytes = await headerBefore(this.#disk, this.#segments, this.#durable - copiedPositions)
+    // The nodes here also report the chunks of open large transactions as needed, and so will the nodes of the copy.
+    const reported = this.#reporters.lowWaterMark(this.#nowMs()) || Infinity
+    const bytes = await headerBefore(
+      this.#disk,
+      this.#segments,
+      Math.min(this.#durable - copiedPositions, reported + 1),
+    )
     const header = decodeHeader(bytes)?.header
     // A segment from before a failover has an earlier identity.
     return header === undefined ? bytes : encodeHeader({ ...header, identity: this.identity })

@@ -21,7 +21,10 @@ import { noDependencies } from './dependencies.ts'
 import { createDecoder, type StreamedTransaction } from './decoder.ts'
 import type { RecordKeys } from './keys.ts'
 import { loadParser } from '../parser/parser.ts'
-import { buildWriteset, writesetBytesMax } from './writeset.ts'
+import { createUploads } from '../order/uploads.ts'
+import { buildWriteset } from './writeset.ts'
+
+const capBytes = 16 * 1024 ** 3
 
 const folder = mkdtempSync(join(tmpdir(), 'writeset-'))
 after(() => rmSync(folder, { recursive: true, force: true }))
@@ -103,13 +106,16 @@ const build = async (transaction: StreamedTransaction, onChunk?: (parsed: number
           objects: ['public.altered'],
         }))
       },
-      appendChunk: (number, index, bytes) => {
-        chunks.push({ transaction: number, index, bytes })
-        onChunk?.(parsed)
-        // Leave gaps for other nodes' entries.
-        return Promise.resolve(position(100 + 3 * chunks.length))
-      },
-      transactionNumber: () => 7,
+      openChunks: createUploads({
+        appendChunk: (number, index, bytes) => {
+          chunks.push({ transaction: number, index, bytes })
+          onChunk?.(parsed)
+          // Leave gaps for other nodes' entries.
+          return Promise.resolve(position(100 + 3 * chunks.length))
+        },
+        mayKeepAlive: () => false,
+        space: { capBytes, segmentBytes: 0, directory: folder, freeBytes: () => Infinity },
+      }).open,
       pause: () => Promise.resolve(void (pauses += 1)),
     })
     return { writeset, seen, chunks, pauses }
@@ -228,11 +234,11 @@ test('a large transaction is split into chunks that together contain all its cha
   equal(seen.length, values.length)
   deepEqual(
     chunks.map(({ transaction, index }) => [transaction, index]),
-    chunks.map((_, i) => [7, i]),
+    chunks.map((_, i) => [1, i]),
   )
   deepEqual(
     [changes.transaction, changes.chunks, changes.first, changes.last],
-    [7, chunks.length, 103, 100 + 3 * chunks.length],
+    [1, chunks.length, 103, 100 + 3 * chunks.length],
   )
   ok(chunks.length > 2 && chunks.every(({ bytes }) => bytes.length <= 1024 * 1024))
   equal(
@@ -273,9 +279,14 @@ test('a large transaction yields to other work after each of its statements', as
   ok(pauses >= 2 * lines.length, `${pauses} pauses in two passes`)
 })
 
-test('a transaction over the size limit is rejected before anything is appended', async () => {
-  const transaction = transactionOf([relationMessage(500, t, 10), insertMessage(500, ['1', 'a'], 10)])
-  const huge = { ...transaction, log: { byteLength: writesetBytesMax + 1, spooled: true, dispose: () => undefined } }
-  await rejects(build(huge as unknown as StreamedTransaction), { code: 'too_large', sqlState: '54000' })
-  transaction.log.dispose()
+test('a transaction whose loads together exceed the journal is rejected before anything is appended', async () => {
+  const loads = relationBody('allwrite', 'bulk_load', 'f', [['exported', 25, true]])
+  const load = insertMessage(700, [JSON.stringify({ bytes: capBytes / 2 })], 10)
+  const transaction = transactionOf([relationMessage(700, loads, 10), load, load])
+  let chunks = 0
+  await rejects(
+    build(transaction, () => chunks++),
+    { sqlState: '54000', hint: /--journal-cap to at least 22GiB/ },
+  )
+  equal(chunks, 0)
 })

@@ -11,7 +11,7 @@
  * @module
  */
 import { AllwriteError } from '../../core/errors.ts'
-import { databaseId, position, type Position } from '../../core/ids.ts'
+import { databaseId } from '../../core/ids.ts'
 import type { ChunkedChanges, InlineChanges, Statement } from '../../core/writeset.ts'
 import {
   MessageType,
@@ -55,19 +55,17 @@ import { anyNames, namesInValue, removedNames, type StoredNames } from './stored
 /** Writesets up to this size are stored inline in their group. Larger ones are appended as chunks. */
 const inlineBytesMax = 256 * 1024
 /**
- * The size of one chunk. It is well below the journal's limit, but large enough that a 500 MB writeset takes only 500
- * appends.
+ * The size of one chunk. With its header it fits into one etcd request, and etcd keeps up to 2,000 requests in memory
+ * (etcd/command-line.ts).
  */
-const chunkBytes = 1024 * 1024
+const chunkBytes = 512 * 1024
+/** The size of a bulk load by DDL from which its replay counts as slow. */
+const slowLoadBytesMin = 1024 * 1024
 /**
  * The buffer doubles as it grows, but by at most this much spare capacity, so a 1 GB row does not allocate a second
  * gigabyte.
  */
 const growBytesMax = 64 * 1024 * 1024
-/**
- * The maximum size of a writeset. A larger transaction is rejected (54000), so that it cannot fill every node's disk.
- */
-export const writesetBytesMax = 4 * 1024 * 1024 * 1024
 
 /**
  * The minimum average number of rows per statement for efficient SQL apply. With fewer, the apply worker is several
@@ -115,6 +113,17 @@ export interface Writeset {
   readonly empty: boolean
 }
 
+/** Takes the changes of one large transaction to the journal. */
+export interface ChunkSink {
+  /**
+   * Resolves when the journal has space for changes of this size.
+   * @throws AllwriteError too_large or journal_full if the space cannot suffice
+   */
+  reserve(bytes: number): Promise<void>
+  /** Appends one chunk, and returns all changes so far. It is awaited, so a slow journal slows only this transaction. */
+  append(bytes: Uint8Array): Promise<ChunkedChanges>
+}
+
 export interface WritesetOptions {
   readonly keys: RecordKeys
   readonly dependencies: Dependencies
@@ -123,9 +132,8 @@ export interface WritesetOptions {
   readonly statementsOf: (relation: Relation, change: RowChange) => Iterable<CapturedStatement>
   /** Whether a row can be applied in one statement with other rows of its table. If absent, no row can. */
   readonly isAnyOrder?: (relation: Relation, change: RowChange) => boolean
-  /** Appends one chunk. It is awaited, so a slow journal slows only this transaction. */
-  readonly appendChunk: (transaction: number, index: number, bytes: Uint8Array) => Promise<Position>
-  readonly transactionNumber: () => number
+  /** Called at most once, if the transaction needs chunks. */
+  readonly openChunks: () => ChunkSink
   /** Yields to other work between the slices of a large transaction. */
   readonly pause: () => Promise<void>
   /** Present with a backtrack window or several regions. The record then includes its author and the previous values of its rows. */
@@ -191,13 +199,11 @@ const statementMessage = (statement: Statement): Buffer =>
 const sessionMessage = (type: number, value: readonly string[] | Readonly<Record<string, string>>): Buffer =>
   Buffer.concat([Buffer.from([type]), Buffer.from(JSON.stringify(value))])
 
-const checkSize = (bytes: number): void => {
-  if (bytes <= writesetBytesMax) return
-  throw new AllwriteError('too_large', 'transaction exceeds the maximum writeset size', {
-    detail: `Its writeset has ${bytes} bytes; the limit is ${writesetBytesMax}.`,
-    hint: 'Split it into several transactions.',
-  })
-}
+/** Parses an inserted row of `allwrite.bulk_load`. */
+const exportedBy = (table: Relation, change: RowChange): ExportedRows =>
+  JSON.parse(columnText(table, change.new ?? [], 'exported')) as ExportedRows
+
+const hasLoads = (transaction: StreamedTransaction): boolean => transaction.announced.some(isLoadTable)
 
 /**
  * Translates the messages of one transaction. Derives keys from rows, inserts statements at their positions, and copies
@@ -244,8 +250,6 @@ class Translator implements FrameReader {
   readonly #narrow: ((relation: Relation) => NarrowedRelation | undefined) | undefined
   /** The bulk load that is being copied. `keyed` is its table, if each row needs keys. */
   #loading: { readonly messages: Iterator<Buffer, undefined>; readonly keyed: Relation | undefined } | undefined
-  /** The size of the change log and of the bulk loads so far. The log does not count if loads replace its rows. */
-  #bytes: number
   readonly loads: Load[] = []
   footprint: FootprintBuilder | undefined
   schemaChange = false
@@ -261,8 +265,6 @@ class Translator implements FrameReader {
     this.#out = out
     this.#statements = statements
     this.#next = statements.next()
-    this.#bytes = (statements.replaced.size > 0 ? 0 : transaction.log.byteLength) + statements.loadBytes
-    checkSize(this.#bytes)
     // After DDL, the transaction's tables may differ from the cached catalog.
     this.#narrow = transaction.statements ? undefined : options.past?.narrowed
     const { searchPath, settings } = transaction
@@ -278,7 +280,7 @@ class Translator implements FrameReader {
   get hasSlowDdl(): boolean {
     const isSlow =
       this.#scans ||
-      this.#statements.loadBytes > chunkBytes ||
+      this.#statements.loadBytes > slowLoadBytesMin ||
       this.#placed >= slowStatementsMin ||
       (this.#placed > 0 && this.#rows >= slowRowsMin)
     return isSlow && !this.#needsPosition && !this.#beyondStatements
@@ -409,8 +411,7 @@ class Translator implements FrameReader {
   /** Handles the row that announces the rows of a large COPY. The row is deleted immediately. */
   #copied(table: Relation, change: RowChange): void {
     if (change.kind !== 'insert') return
-    const exported = JSON.parse(columnText(table, change.new, 'exported')) as ExportedRows
-    checkSize((this.#bytes += exported.bytes))
+    const exported = exportedBy(table, change)
     this.#keyed = this.#writesUserTables = true
     this.empty = false
     this.loads.push(exported.load)
@@ -510,11 +511,13 @@ interface Statements {
   readonly replaced: ReadonlyMap<number, number>
   /** The total size of the bulk loads among them. */
   readonly loadBytes: number
+  /** The total size of the bulk loads by COPY or INSERT. */
+  readonly copiedBytes: number
 }
 
-const noStatements: Statements = { next: () => undefined, replaced: new Map(), loadBytes: 0 }
+const noStatements: Statements = { next: () => undefined, replaced: new Map(), loadBytes: 0, copiedBytes: 0 }
 
-/** Finds the statements in a separate pass over a transaction that has any. */
+/** Finds the statements and bulk loads in a separate pass over a transaction that has any. */
 class StatementFinder {
   readonly #transaction: StreamedTransaction
   readonly #options: WritesetOptions
@@ -522,16 +525,19 @@ class StatementFinder {
   /** The offset in the log of the first frame that holds statements. */
   #first: number | undefined
   #loadBytes = 0
+  #copiedBytes = 0
 
   constructor(transaction: StreamedTransaction, options: WritesetOptions) {
     this.#transaction = transaction
     this.#options = options
   }
 
-  /** Reads the whole log. Yields after each statement and after each megabyte, so that the caller can pause. */
+  /** Reads the whole log. Yields after each statement and after each chunk's worth of bytes, so that the caller can pause. */
   *scan(): Generator<void, void> {
     let yielded = 0
     for (const { message, offset } of this.#transaction.log.read()) {
+      const table = this.#insertedInto(message)
+      if (table && isLoadTable(table)) this.#copiedBytes += exportedBy(table, parseRowChange(message)).bytes
       for (const { at, exported, replaces } of this.#statementsIn(message)) {
         this.#first ??= offset
         this.#loadBytes += exported?.bytes ?? 0
@@ -545,17 +551,22 @@ class StatementFinder {
   }
 
   found(): Statements {
-    if (this.#first === undefined) return noStatements
+    const copiedBytes = this.#copiedBytes
+    if (this.#first === undefined) return { ...noStatements, copiedBytes }
     const statements = this.#readFrom(this.#first)
-    return { next: () => statements.next().value, replaced: this.#replaced, loadBytes: this.#loadBytes }
+    return { next: () => statements.next().value, replaced: this.#replaced, loadBytes: this.#loadBytes, copiedBytes }
   }
 
   *#readFrom(offset: number): Generator<CapturedStatement, undefined> {
     for (const { message } of this.#transaction.log.read(offset)) yield* this.#statementsIn(message)
   }
 
+  #insertedInto(message: Buffer): Relation | undefined {
+    return message[0] === MessageType.insert ? this.#transaction.announced[message.readUInt32BE(1)] : undefined
+  }
+
   #statementsIn(message: Buffer): Iterable<CapturedStatement> {
-    const relation = message[0] === MessageType.insert && this.#transaction.announced[message.readUInt32BE(1)]
+    const relation = this.#insertedInto(message)
     return relation && isStatementTable(relation) ? this.#options.statementsOf(relation, parseRowChange(message)) : []
   }
 }
@@ -585,14 +596,12 @@ const buildInline = (
     footprint: translator.footprint,
     empty: translator.empty,
   }
-  return translator.hasSlowDdl ? appendCopy(out.bytes, options).then((slowDdl) => ({ ...writeset, slowDdl })) : writeset
-}
-
-/** Appends an inline writeset as a chunk too, so that the other nodes have it before its record. */
-const appendCopy = async (bytes: Uint8Array, options: WritesetOptions): Promise<ChunkedChanges> => {
-  const transaction = options.transactionNumber()
-  const at = await options.appendChunk(transaction, 0, bytes)
-  return { kind: 'chunked', transaction, chunks: 1, first: at, last: at, byteLength: bytes.length }
+  if (!translator.hasSlowDdl) return writeset
+  // The changes are appended as a chunk too, so that the other nodes have them before the record.
+  return options
+    .openChunks()
+    .append(out.bytes)
+    .then((slowDdl) => ({ ...writeset, slowDdl }))
 }
 
 const findChunkedStatements = async (
@@ -606,18 +615,17 @@ const findChunkedStatements = async (
 
 const buildChunked = async (transaction: StreamedTransaction, options: WritesetOptions): Promise<Writeset> => {
   const out = new Payload(2 * chunkBytes)
-  const statements = transaction.statements ? await findChunkedStatements(transaction, options) : noStatements
+  const statements =
+    transaction.statements || hasLoads(transaction) ? await findChunkedStatements(transaction, options) : noStatements
+  const chunks = options.openChunks()
+  // The log does not count if loads replace its rows.
+  await chunks.reserve(
+    (statements.replaced.size > 0 ? 0 : transaction.log.byteLength) + statements.loadBytes + statements.copiedBytes,
+  )
   const translator = new Translator(transaction, options, out, statements)
-  const number = options.transactionNumber()
-  let chunks = 0
-  let first = position(0)
-  let last = position(0)
-  let byteLength = 0
+  let appended: ChunkedChanges | undefined
   const append = async (length: number): Promise<void> => {
-    checkSize((byteLength += length))
-    last = await options.appendChunk(number, chunks, out.cut(length))
-    if (chunks === 0) first = last
-    chunks += 1
+    appended = await chunks.append(out.cut(length))
   }
   const appendWhole = async (): Promise<void> => {
     while (out.byteLength >= chunkBytes) await append(chunkBytes)
@@ -638,10 +646,10 @@ const buildChunked = async (transaction: StreamedTransaction, options: WritesetO
   while (translator.placeStatement(Infinity)) await pause()
   await appendWhole()
   if (out.byteLength > 0) await append(out.byteLength)
-  const changes: ChunkedChanges = { kind: 'chunked', transaction: number, chunks, first, last, byteLength }
+  const changes = appended ?? { kind: 'inline', bytes: new Uint8Array(0) }
   return {
     changes,
-    ...(translator.hasSlowDdl ? { slowDdl: changes } : {}),
+    ...(translator.hasSlowDdl && appended ? { slowDdl: appended } : {}),
     keys: translator.pack(),
     schemaChange: translator.schemaChange,
     notifies: translator.notifies,
@@ -667,13 +675,12 @@ export const buildLockOnlyWriteset = (keys: RecordKeys, dependencies: Dependenci
 
 /**
  * Builds the writeset. Consumes the change log, but does not dispose of it.
- * @throws AllwriteError too_large, or unavailable if the change log could not be stored
+ * @throws AllwriteError the errors of {@link ChunkSink}, or unavailable if the change log could not be stored
  */
 export const buildWriteset = async (transaction: StreamedTransaction, options: WritesetOptions): Promise<Writeset> => {
   const { byteLength, spooled, failure } = transaction.log
   if (failure !== undefined) throw failure
-  checkSize(byteLength)
-  if (!spooled && byteLength <= inlineBytesMax && !transaction.announced.some(isLoadTable)) {
+  if (!spooled && byteLength <= inlineBytesMax && !hasLoads(transaction)) {
     const statements = transaction.statements ? findInlineStatements(transaction, options) : noStatements
     if (byteLength + statements.loadBytes <= inlineBytesMax) return buildInline(transaction, options, statements)
   }

@@ -183,15 +183,14 @@ const openSubmissions = (
   return order.openSubmissions({
     ...(id === firstDatabase ? {} : { database: id }),
     capture,
-    build: (transaction, dependencies, kind, { user = '', batch }) =>
+    build: (transaction, dependencies, kind, { user = '', batch }, openChunks) =>
       buildWriteset(transaction, {
         dependencies,
         keys: schema.keys.begin({ schemaChange: transaction.statements, ...kind }),
         statementsOf,
         createFootprint,
-        appendChunk: order.appendChunk,
+        openChunks,
         isAnyOrder: schema.isAnyOrder,
-        transactionNumber: order.nextTransaction,
         pause: () => new Promise((resolve) => setImmediate(resolve)),
         // On the commit path, a spread comes last: V8 takes microseconds to add a property after a leading one.
         ...(context.keepsHistory() && {

@@ -55,7 +55,6 @@ export const copyDonor = async (options: CopyOptions, donor: Donor, keep = false
   const old = `${dataDir}.old`
   rmSync(old, { recursive: true, force: true })
   await options.retentionPin.begin(signal)
-  options.retentionPin.from(await donor.position())
   const name = nodeName(donor.node)
   options.onProgress(`copying ${name}`)
   await takeBaseBackup({

@@ -1,13 +1,13 @@
 /**
  * A retention pin, which keeps the journal from trimming entries that a joiner will read. It lasts from before the copy
- * begins until the node reports its own position.
+ * begins until the node reports its own position. It never advances, because a large transaction that is open may need
+ * entries of any age (order/chunk-tracker.ts).
  *
  * If the journal reaches its size limit, it trims anyway. The copy is then too old, and a new one is made.
  *
  * @module
  */
-import { windowDefault } from '../../core/certifier.ts'
-import { position as toPosition, type NodeId, type Position } from '../../core/ids.ts'
+import { position as toPosition, type NodeId } from '../../core/ids.ts'
 import type { Journal } from '../../journal/contract.ts'
 
 /** The interval between reports to the journal, in ms. The journal drops a node that is silent for 10 s. */
@@ -16,12 +16,6 @@ const reportMs = 1_000
 export interface RetentionPin extends Disposable {
   /** Pins every entry that the journal currently holds. Resolves when the pin is in effect. */
   begin(signal: AbortSignal): Promise<void>
-  /**
-   * Advances the pin once the node is known to continue after this position. Entries more than one certification window
-   * before it may be trimmed. Certification needs no older ones (RULES 9), and no large writeset that can still commit
-   * has older chunks (order/chunk-tracker.ts).
-   */
-  from(position: Position): void
 }
 
 export const createRetentionPin = (journal: Journal, node: NodeId): RetentionPin => {
@@ -35,10 +29,6 @@ export const createRetentionPin = (journal: Journal, node: NodeId): RetentionPin
       timer ??= setInterval(report, reportMs)
       // The journal responds in order, so this confirms that it has received the report.
       await journal.tail(signal)
-    },
-    from(position) {
-      safe = toPosition(Math.max(safe, position - windowDefault - 1))
-      report()
     },
     [Symbol.dispose]: () => clearInterval(timer),
   }

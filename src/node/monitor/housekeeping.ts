@@ -9,8 +9,7 @@
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
-import { windowDefault } from '../../core/certifier.ts'
-import { position as toPosition, type NodeId, type Position } from '../../core/ids.ts'
+import type { NodeId, Position } from '../../core/ids.ts'
 import type { Journal } from '../../journal/contract.ts'
 import type { Inspector } from '../server/inspector.ts'
 import type { NodeLog } from '../status.ts'
@@ -78,8 +77,7 @@ export const startHousekeeping = async (options: HousekeepingOptions): Promise<H
   const round = async (): Promise<void> => {
     if (workerAway.ms > workerAwayMsMax) options.onWorkerAway()
     const originAt = await options.origin()
-    const needed = Math.min(originAt - windowDefault, (order.oldestChunk() ?? originAt) - 1)
-    journal.report(node, toPosition(Math.max(0, needed)))
+    journal.report(node, order.trimmableUpTo(originAt))
     if (order.applied - originAt > heartbeatPositions || (order.applied > originAt && order.queued === 0)) {
       order.heartbeat()
     }

@@ -1,53 +1,93 @@
 /**
- * Tracks the chunks of large writesets that no record refers to yet. The journal must retain these entries even after
- * this node has applied past them, because the record that needs them comes later.
+ * Tracks the chunks of large writesets whose records have not been applied. The journal must retain these entries even
+ * after this node has applied past them, because the record that needs them comes later (ADR 130).
  *
  * Tracking expires, because a transaction may be lost after its chunks were sent, in which case no record follows.
- * Once the first chunk is older than the certification window, the record could only abort.
+ * Once its newest chunk is older than the certification window, the record could only abort. One window of entries
+ * therefore shows all transactions that can still commit.
  *
  * @module
  */
-import type { ChunkedChanges, Entry } from '../../core/writeset.ts'
+import type { AppendId, ChunkedChanges, Entry } from '../../core/writeset.ts'
 import { position as toPosition, type Position } from '../../core/ids.ts'
 import type { Journal } from '../../journal/contract.ts'
 import { windowDefault } from '../../core/certifier.ts'
+import { decodeEntry } from '../../core/entry.ts'
 import { AllwriteError } from '../../core/errors.ts'
 
 export interface ChunkTracker {
   see(at: Position, entry: Entry): void
-  /** Returns the position of the oldest chunk that still awaits its record, or undefined if there is none. */
-  oldest(): Position | undefined
+  /**
+   * Returns the position of the oldest chunk that a record after `applied` may need, or undefined if there is none. If the
+   * tracker has not seen the first chunk of such a record, it returns 1.
+   * @param applied must not decrease from one call to the next
+   */
+  oldest(applied: Position): Position | undefined
 }
 
-export const createChunkTracker = (): ChunkTracker => {
-  // One entry per open large transaction. A node's new fence removes the entries of its older incarnations.
-  const open = new Map<string, { node: number; incarnation: number; first: Position }>()
+interface OpenChunks {
+  readonly origin: Omit<AppendId, 'number'>
+  readonly first: Position
+  readonly last: Position
+}
+
+const nameOf = ({ node, incarnation }: AppendId, transaction: number): string => `${node}/${incarnation}/${transaction}`
+
+export const createChunkTracker = (window = windowDefault): ChunkTracker => {
+  /** The transactions without a record, ordered by their newest chunk. */
+  const open = new Map<string, OpenChunks>()
+  /** The first chunk and the record of the others. */
+  let recorded: { readonly first: Position; readonly at: Position }[] = []
   return {
     see(at, entry) {
-      // The map is ordered by first chunk, so the oldest transactions come first.
-      for (const [key, { first }] of open) {
-        if (first >= at - windowDefault) break
-        open.delete(key)
+      for (const [name, { last }] of open) {
+        if (last >= at - window) break
+        open.delete(name)
       }
       if (entry.kind === 'chunk') {
-        const key = `${entry.node}/${entry.incarnation}/${entry.transaction}`
-        if (!open.has(key)) open.set(key, { node: entry.node, incarnation: entry.incarnation, first: at })
+        const name = nameOf(entry, entry.transaction)
+        const first = open.get(name)?.first ?? (entry.index === 0 ? at : toPosition(1))
+        open.delete(name)
+        open.set(name, { origin: { node: entry.node, incarnation: entry.incarnation }, first, last: at })
       } else if (entry.kind === 'group') {
         for (const { changes } of entry.records) {
-          if (changes.kind === 'chunked') open.delete(`${entry.node}/${entry.incarnation}/${changes.transaction}`)
+          if (changes.kind !== 'chunked') continue
+          open.delete(nameOf(entry, changes.transaction))
+          recorded.push({ first: changes.first, at })
         }
       } else if (entry.kind === 'fence') {
-        for (const [key, set] of open) {
-          if (set.node === entry.node && set.incarnation < entry.incarnation) open.delete(key)
+        for (const [name, { origin }] of open) {
+          if (origin.node === entry.node && origin.incarnation < entry.incarnation) open.delete(name)
         }
       }
     },
-    oldest() {
-      let oldest: number | undefined
-      for (const { first } of open.values()) if (oldest === undefined || first < oldest) oldest = first
-      return oldest === undefined ? undefined : toPosition(oldest)
+    oldest(applied) {
+      recorded = recorded.filter(({ at }) => at > applied)
+      const oldest = [...open.values(), ...recorded].reduce((least, { first }) => Math.min(least, first), Infinity)
+      return oldest === Infinity ? undefined : toPosition(oldest)
     },
   }
+}
+
+/**
+ * Returns the first position that a node needs in order to continue after `applied`. That is one certification window before
+ * it (RULES 9), or the first chunk of a large transaction that was open then. It is never before `first`.
+ */
+export async function findFirstNeeded(
+  journal: Pick<Journal, 'read'>,
+  { first, applied, window = windowDefault }: { first: Position; applied: Position; window?: number },
+  signal: AbortSignal,
+): Promise<Position> {
+  for (let span = window; applied - window > first; span *= 2) {
+    const from = toPosition(Math.max(first, applied - span))
+    const tracker = createChunkTracker(window)
+    for await (const batch of journal.read(from, { to: applied, signal }))
+      for (const { position, id, payload } of batch) tracker.see(position, decodeEntry(id, payload))
+    const oldest = tracker.oldest(applied) ?? applied
+    if (oldest >= from) return toPosition(Math.min(oldest, applied - window))
+    if (from === first) break
+  }
+  return first
 }
 
 /**

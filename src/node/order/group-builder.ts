@@ -42,7 +42,7 @@ const fenceAgainMs = 500
 export interface GroupBuilder {
   /** Appends the fence. This must be the incarnation's first append. */
   fence(): Promise<Position>
-  chunk(transaction: number, index: number, bytes: Uint8Array): Promise<Position>
+  readonly chunk: (transaction: number, index: number, bytes: Uint8Array) => Promise<Position>
   /** Appends an advisory message for the other agents. */
   appendAdvisory(bytes: Uint8Array): Promise<Position>
   add(pending: Pending): void

@@ -25,7 +25,7 @@ import { heartbeatBatch } from '../apply/heartbeat.ts'
 import type { XidLineage } from '../recovery/lineage.ts'
 import type { NodeNumbers } from '../util/shared-state.ts'
 import type { Participant } from '../contract.ts'
-import { createChunkTracker, readChunksOf, type ChunkTracker } from './chunk-tracker.ts'
+import { createChunkTracker, readChunksOf } from './chunk-tracker.ts'
 import { createExecutor, type Executor, type ExecutorOptions } from './executor.ts'
 import { createGroupBuilder, type GroupBuilder, type GroupBuilderOptions } from './group-builder.ts'
 import { runCertificationLoop, seedCertifier, type CertifiedEntry } from './certification-loop.ts'
@@ -33,6 +33,8 @@ import { createKeyWatch, type KeyWatch } from './key-changes.ts'
 import { createOrderTracker, type OrderTracker } from './order-tracker.ts'
 import { createLocalRecords, type LocalRecords, type LocalRecordsOptions } from './local-records.ts'
 import { OwnDdl } from './own-ddl.ts'
+import { recallEntries } from './recall.ts'
+import { createUploads, type UploadsOptions } from './uploads.ts'
 import { RemoteCommands } from './remote-commands.ts'
 import { createSubmissions, type Submissions, type SubmissionsOptions } from './submissions.ts'
 import { openCertificationLog, type StoredResults } from '../recovery/certification-log.ts'
@@ -47,6 +49,7 @@ export interface OrderOptions
   extends
     Pick<ExecutorOptions, 'targetOf' | 'onBusy' | 'diagnosticApply'>,
     Pick<LocalRecordsOptions, 'committed'>,
+    Pick<UploadsOptions, 'space' | 'mayKeepAlive' | 'whenOthersRead'>,
     Pick<GroupBuilderOptions, 'afterTurn'> {
   readonly node: NodeId
   readonly incarnation: Incarnation
@@ -102,8 +105,9 @@ export interface Order
       | 'groups'
       | 'applied'
       | 'schemaSettled'
-      | 'renew'
-      | 'exempt'
+      | 'certifier'
+      | 'recallEntries'
+      | 'uploads'
       | 'everyone'
       | 'ownDdl'
       | 'remoteCommands'
@@ -111,10 +115,6 @@ export interface Order
       | 'follow'
     >,
   ): Submissions
-  /** Returns the next sequence number for a large transaction in this incarnation. */
-  readonly nextTransaction: () => number
-  /** Appends one chunk of a large transaction ahead of its record. */
-  readonly appendChunk: GroupBuilder['chunk']
   /** Reads a large record's chunks back from the journal. */
   readonly readChunks: ReadChunks
   /** Reads a large transaction's chunks before its record is in the journal. */
@@ -122,8 +122,12 @@ export interface Order
     origin: { readonly node: NodeId; readonly incarnation: Incarnation },
     changes: ChunkedChanges,
   ): AsyncIterable<Uint8Array>
-  /** Returns the first position still needed by a large transaction whose record has not arrived yet. */
-  readonly oldestChunk: ChunkTracker['oldest']
+  /**
+   * Returns the position up to which the journal may be trimmed. It excludes the certification window, the chunks of records
+   * that may follow, and the entries against which open transactions must be certified.
+   * @param restartsAt the position from which a restart would continue
+   */
+  trimmableUpTo(restartsAt: Position): Position
   /** Reports that an apply worker has committed up to a position. */
   readonly workerApplied: Executor['applied']
   /**
@@ -153,11 +157,12 @@ export const createOrder = (options: OrderOptions): Order => {
   /** The participants of all databases. */
   const participants = new Set<Participant>()
   const remoteCommands = new RemoteCommands((position) => tracker.whenApplied(position))
+  const openSince = (): Position[] => [...participants].flatMap((participant) => participant.openSince ?? [])
   const certifier = seedCertifier({
     applied: start,
     first: options.first,
     certificationLog,
-    open: () => [...participants].flatMap(({ openSince }) => openSince ?? []),
+    open: openSince,
     isOwn: (entry) => entry.node === node && entry.incarnation === incarnation,
     track: (at, entry, record) => remoteCommands.track(at, databaseOf(entry), record),
   })
@@ -170,10 +175,11 @@ export const createOrder = (options: OrderOptions): Order => {
     afterTurn: options.afterTurn,
   })
   const chunks = createChunkTracker()
+  const uploads = createUploads({ ...options, appendChunk: groups.chunk })
+  const abortedAt: Order['abortedAt'] = (position) => certificationLog.remembered.aborted.get(position) ?? []
   const keys = createKeyWatch()
   const ownDdl = new OwnDdl()
   const watchers = new Set<(certified: CertifiedEntry) => void>()
-  let largeTransactions = 0
   let read = toPosition(0)
   /** Set by `startCertifying`. That is early enough, because it is used only for entries read from the journal. */
   let here: LocalRecords
@@ -243,7 +249,7 @@ export const createOrder = (options: OrderOptions): Order => {
       return read
     },
     fences: certificationLog.remembered.fences,
-    abortedAt: (position) => certificationLog.remembered.aborted.get(position) ?? [],
+    abortedAt,
     keys,
     ownDdl,
     remoteCommands,
@@ -264,20 +270,22 @@ export const createOrder = (options: OrderOptions): Order => {
           watchers.add(see)
           return { after: toPosition(Math.max(read, start)), stop: () => void watchers.delete(see) }
         },
-        renew: (record) => certifier.renew(record),
-        exempt: (record, ordered) => certifier.exempt(record, ordered),
+        certifier,
+        recallEntries: (recalled) => recallEntries({ journal, abortedAt, signal }, recalled, certifier.position),
+        uploads,
         applied: () => tracker.applied,
         schemaSettled: () =>
           tracker
             .whenApplied(toPosition(tracker.applied + 1), AbortSignal.timeout(schemaSettledMsMax))
             .catch(() => undefined),
       }),
-    // The journal stores the number in 32 bits. It only has to differ among open transactions.
-    nextTransaction: () => (largeTransactions = (largeTransactions % 0xffff_ffff) + 1),
-    appendChunk: (transaction, index, bytes) => groups.chunk(transaction, index, bytes),
     readChunks,
     readChunksOf: chunksOf,
-    oldestChunk: () => chunks.oldest(),
+    trimmableUpTo(restartsAt) {
+      // The open large transactions are not known before the window has been read.
+      const oldestChunk = read < start ? 1 : (chunks.oldest(restartsAt) ?? Infinity)
+      return toPosition(Math.max(0, Math.min(restartsAt - windowDefault, oldestChunk - 1, ...openSince())))
+    },
     workerApplied: (position) => executor.applied(position),
     heartbeat: () => executor.heartbeat(),
     pause: executor.pause,
@@ -297,6 +305,7 @@ export const createOrder = (options: OrderOptions): Order => {
           groups,
           push(certified) {
             keys.see(certified)
+            uploads.see(certified.position, certified.byteLength)
             // A record with DDL is alone in its group.
             const own = certified.committed.length > 0 ? certified.own?.[0] : undefined
             if (own?.record.schemaChange === true) ownDdl.add(certified.position, own.footprint)

@@ -1,5 +1,7 @@
 import { deepEqual, equal, ok } from 'node:assert/strict'
 import { test } from 'node:test'
+import { createCertifier } from '../../core/certifier.ts'
+import { createUploads } from './uploads.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeId, position } from '../../core/ids.ts'
 import type { Capture, CapturedTransaction } from '../capture/capture.ts'
@@ -57,7 +59,6 @@ const setUp = (locks?: string, requestSpeculativeApply?: SubmissionsOptions['req
     capture: { captured: () => captured.promise } as unknown as Capture,
     groups,
     everyone: new Set(),
-    exempt: (record) => record,
     node: nodeId(1),
     ownDdl: { isIndependent: () => true, keepsDatabase: () => true, mayMissObjects: () => false },
     remoteCommands: { isIndependent: () => true, undecided: () => undefined },
@@ -65,7 +66,9 @@ const setUp = (locks?: string, requestSpeculativeApply?: SubmissionsOptions['req
       whileReading: (probe) => probe(),
       finishPrepared: () => Promise.resolve(false),
     },
-    renew: (record) => ({ kind: 'append', record }),
+    certifier: createCertifier(),
+    recallEntries: () => Promise.resolve(),
+    uploads: createUploads({ appendChunk: groups.chunk, mayKeepAlive: () => true }),
     applied: () => position(50),
     follow: () => ({ after: position(0), stop: () => undefined }),
     build: () => built.promise,

@@ -9,7 +9,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { AgentWait } from '../../core/activity/load.ts'
-import type { Certifier } from '../../core/certifier.ts'
+import type { Certifier, RecalledKeys } from '../../core/certifier.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { firstDatabase, type DatabaseId, type NodeId, type Position, xid as toXid } from '../../core/ids.ts'
 import { proxyRole } from '../../login/proxy-token.ts'
@@ -19,13 +19,14 @@ import type { StreamedTransaction } from '../capture/decoder.ts'
 import { holdsLocks, noDependencies, parseLocks, type Dependencies } from '../capture/dependencies.ts'
 import type { Footprint } from '../capture/footprint.ts'
 import { readEveryTableKey, type RecordKind } from '../capture/keys.ts'
-import type { Writeset } from '../capture/writeset.ts'
+import type { ChunkSink, Writeset } from '../capture/writeset.ts'
 import type { GroupBuilder } from './group-builder.ts'
 import { toConflict, type CertifiedEntry } from './certification-loop.ts'
 import { OutcomeCounters, type Counts } from './outcome-counters.ts'
 import { SerializableReads } from './serializable-reads.ts'
 import { SerializableMutex, type SerializableServer, type CriticalSection, type Verdict } from './serializable-mutex.ts'
 import type { OwnDdl } from './own-ddl.ts'
+import type { Upload, Uploads } from './uploads.ts'
 import type { Pending } from './pending.ts'
 import type { Candidate, RemoteCommands } from './remote-commands.ts'
 import {
@@ -71,8 +72,10 @@ export interface SubmissionsOptions {
   readonly serializable: SerializableServer
   /** The set of participants across all databases. `register` adds to it. */
   readonly everyone: Set<Participant>
-  readonly renew: Certifier['renew']
-  readonly exempt: Certifier['exempt']
+  readonly certifier: Pick<Certifier, 'renew' | 'exempt' | 'retains' | 'recall'>
+  /** Adds the missing entries, up to the last one that is certified. */
+  readonly recallEntries: (recalled: RecalledKeys) => Promise<void>
+  readonly uploads: Pick<Uploads, 'open'>
   readonly ownDdl: Pick<OwnDdl, 'isIndependent' | 'keepsDatabase' | 'mayMissObjects'>
   readonly remoteCommands: Pick<RemoteCommands, 'isIndependent' | 'undecided'>
   readonly applied: () => Position
@@ -83,6 +86,7 @@ export interface SubmissionsOptions {
     dependencies: Dependencies,
     kind: TransactionKind,
     submission: Pick<Submission, 'user' | 'batch'>,
+    openChunks: () => ChunkSink,
   ) => Promise<Writeset>
   /** Builds the writeset of a transaction that holds locks but changed nothing. */
   readonly buildUnwritten: (dependencies: Dependencies, kind: TransactionKind) => Writeset
@@ -153,6 +157,9 @@ interface Underway {
   pending: Pending | undefined
   speculative: SpeculativeApplyRequest | undefined
   section?: CriticalSection
+  upload?: Upload
+  /** Present if the transaction began before the certifier's history horizon. */
+  recalled?: RecalledKeys
   /** Set if the transaction got all checks that it needs, and its keys were derived from the current catalog. */
   isSchemaStable?: boolean
   footprint?: Footprint
@@ -193,6 +200,7 @@ const vanished: Outcome = {
 }
 
 export const createSubmissions = (options: SubmissionsOptions): Submissions => {
+  const { certifier } = options
   const counters = new OutcomeCounters()
   const participants = new Map<number, Participant>()
   const underway = new Map<Participant, Underway>()
@@ -246,28 +254,46 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     return { done: Promise.race([progress, sleep(leftMs, undefined, { ref: false })]), forOthers: false }
   }
 
+  /** Delays a transaction that began before the history horizon until the entries since then have been read again. */
+  const delayForRecall = (
+    { early, conditions = [] }: Submission,
+    state: Underway,
+    { keys }: Writeset,
+  ): AppendDelay | undefined => {
+    if (certifier.retains(state.recalled?.through ?? early)) return undefined
+    state.recalled ??= certifier.recall(
+      Buffer.concat([keys, readEveryTable, ...conditions.map((one) => one.keys)]),
+      early,
+    )
+    return { done: options.recallEntries(state.recalled), forOthers: false }
+  }
+
   /** Exempts a client's record from conflicts with the other transactions of this server (ADR 89). */
   const exempt = (
     record: WritesetRecord,
     { user }: Submission,
     { writeset: { keys, isCountOnly }, late }: Admitted,
-    { isSchemaStable, footprint }: Underway,
+    { isSchemaStable, footprint, recalled }: Underway,
     verdict: Verdict,
   ): WritesetRecord =>
     user !== undefined && orphans === 0 && orphanedAt <= record.early && !mayMissObjects(record, footprint)
-      ? options.exempt(record, {
-          bytes: keys.length,
-          includesReads: verdict !== 'unknown',
-          includesDdl:
-            isSchemaStable === true &&
-            (isCountOnly === true
-              ? options.ownDdl.keepsDatabase(options.database ?? firstDatabase, record.early)
-              : options.ownDdl.isIndependent(record, options.database ?? firstDatabase, footprint)),
-          includesTracked:
-            isSchemaStable === true &&
-            footprint !== undefined &&
-            options.remoteCommands.isIndependent(candidateOf(record.early, late, footprint)),
-        })
+      ? certifier.exempt(
+          record,
+          {
+            bytes: keys.length,
+            includesReads: verdict !== 'unknown',
+            includesDdl:
+              isSchemaStable === true &&
+              (isCountOnly === true
+                ? options.ownDdl.keepsDatabase(options.database ?? firstDatabase, record.early)
+                : options.ownDdl.isIndependent(record, options.database ?? firstDatabase, footprint)),
+            includesTracked:
+              isSchemaStable === true &&
+              footprint !== undefined &&
+              options.remoteCommands.isIndependent(candidateOf(record.early, late, footprint)),
+          },
+          recalled,
+        )
       : record
 
   const located = (conflict: Conflict): Conflict => {
@@ -303,9 +329,10 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     dependencies: Dependencies,
     kind: TransactionKind,
     submission: Submission,
+    state: Underway,
   ): Promise<Writeset> => {
     try {
-      return await options.build(changes, dependencies, kind, submission)
+      return await options.build(changes, dependencies, kind, submission, () => (state.upload = options.uploads.open()))
     } finally {
       // Dispose of the log before the record is sent, because a later error could no longer be reported to the client.
       changes.log.dispose()
@@ -343,6 +370,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     if (!forOthers) return wait()
     // The other transaction may need the locks that this one's speculative apply holds.
     state.speculative?.withdraw()
+    state.upload?.release()
     return holdBack(backendPid, wait)
   }
 
@@ -360,7 +388,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const known = submission.isSchemaStable?.() ?? false
     const isSchemaStable = known instanceof Promise ? await known : known
     const kind = { isSchemaStable, keepsState: submission.keepsState === true }
-    const written = changes === undefined ? undefined : await build(changes, dependencies, kind, submission)
+    const written = changes === undefined ? undefined : await build(changes, dependencies, kind, submission, state)
     const writeset = written?.empty === false ? written : unwritten(dependencies, kind)
     if (writeset === undefined) {
       const isAdmitted = captured.reads === undefined || (await reads.admit(submission.early))
@@ -375,7 +403,10 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       writeset.changes.kind === 'inline' && !speculative ? submission.late : await renewLate(submission, captured)
     // Nothing is awaited between the last check and the mutex or group, so `whenAdmittedEnd` misses no record.
     while (state.lost === undefined && late !== undefined) {
-      const delay = delayForCommands(submission, state, late) ?? options.delayAppend?.(backendPid, writeset, changes)
+      const delay =
+        delayForCommands(submission, state, late) ??
+        delayForRecall(submission, state, writeset) ??
+        options.delayAppend?.(backendPid, writeset, changes)
       if (delay === undefined) break
       await waitOut(backendPid, state, delay)
       late = await renewLate(submission, captured)
@@ -424,7 +455,9 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       if (refusal !== undefined) return { kind: 'refused', error: refusal }
     }
     if (changes?.aborted === true) return vanished
-    const record = recordOf(submission, admitted)
+    let record = recordOf(submission, admitted)
+    // Empty chunks may have been appended since the writeset was built.
+    if (record.changes.kind === 'chunked' && state.upload) record = { ...record, changes: state.upload.seal() }
     const describeKey: Pending['describeKey'] = (keyIndex) => {
       let at = keyIndex * keyBytes - writeset.keys.length
       // A large record's keys cannot be described. Without DDL, it has most likely not lost on the schema.
@@ -435,8 +468,8 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       return condition && { table: condition.names, key: undefined }
     }
     const finalRecord = (latest: WritesetRecord): WritesetRecord => exempt(latest, submission, admitted, state, verdict)
-    let renewed = options.renew(record)
-    if (renewed.kind === 'abort') renewed = options.renew(finalRecord(record))
+    let renewed = certifier.renew(record, state.recalled)
+    if (renewed.kind === 'abort') renewed = certifier.renew(finalRecord(record), state.recalled)
     if (renewed.kind === 'abort') return { kind: 'aborted', conflict: toConflict({ describeKey }, renewed) }
     const pending: Pending = {
       participant: section
@@ -531,6 +564,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
         countLost(submission, conflict)
         return { kind: 'aborted', conflict }
       } finally {
+        state.upload?.close()
         if (state.section) await state.section.end(committed)
         // An aborted attempt may finish after the next attempt has started.
         if (underway.get(submission.participant) === state) underway.delete(submission.participant)

@@ -84,7 +84,7 @@ export const mutants: readonly Mutant[] = [
   {
     name: 'the certifier finds no conflicts',
     file: 'core/certifier.js',
-    original: 'const lost = firstConflict(index, record);',
+    original: 'const lost = firstConflict(known, record);',
     replacement: 'const lost = undefined;',
     caughtBy: simulation(/no update is lost/),
   },
@@ -112,8 +112,8 @@ export const mutants: readonly Mutant[] = [
   {
     name: 'a long transaction is renewed although the history since its read position is gone',
     file: 'core/certifier.js',
-    original: 'record.early < horizon.from',
-    replacement: 'false',
+    original: 'after >= horizon.from',
+    replacement: 'true',
     caughtBy: {
       ...model(/deep-equal/),
       test: 'history beyond the window is retained only for open transactions and only up to the limit',

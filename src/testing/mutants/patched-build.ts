@@ -30,7 +30,7 @@ export interface PatchedBuild extends Disposable {
   /** The path of the copy's `bin/allwrite`. */
   readonly bin: string
   /**
-   * Applies the patch to the copy while `work` runs.
+   * Applies the patch to the copy while `work` runs. A nested call adds a patch to another file.
    * @throws Error if the patch does not apply
    */
   withMutant(patch: Patch, scope: PatchScope, work: () => Promise<void>): Promise<void>
@@ -54,6 +54,8 @@ export const openPatchedBuild = (): PatchedBuild => {
   mkdirSync(join(dir, 'bin'))
   for (const file of ['bin/allwrite', 'package.json']) cpSync(join(root, file), join(dir, file))
   symlinkSync(join(root, 'node_modules'), join(dir, 'node_modules'))
+  /** The patched modules, by their source files. */
+  const patches = new Map<string, string>()
   return {
     dist,
     bin: join(dir, 'bin', 'allwrite'),
@@ -66,14 +68,16 @@ export const openPatchedBuild = (): PatchedBuild => {
       writeFileSync(path, patched)
       // The bundles contain no SQL.
       const needsBundles = scope === 'cluster' && patch.file.endsWith('.js')
+      const source = join(root, 'src', patch.file.replace(/\.js$/, '.ts'))
+      if (patch.file.endsWith('.js')) patches.set(source, patched)
       try {
         if (needsBundles) {
-          const source = join(root, 'src', patch.file.replace(/\.js$/, '.ts'))
           const { bundleEntryPoints } = await import(bundler)
-          await bundleEntryPoints(root, join(dist, 'main'), new Map([[source, patched]]))
+          await bundleEntryPoints(root, join(dist, 'main'), patches)
         }
         await work()
       } finally {
+        patches.delete(source)
         writeFileSync(path, whole)
         if (needsBundles) cpSync(join(root, 'dist/main'), join(dist, 'main'), { recursive: true })
       }

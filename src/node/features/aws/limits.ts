@@ -9,7 +9,7 @@ export const invocationsMax = 64
 /** The number of unfinished exports per session. An export's query may itself export. */
 export const nestedExportsMax = 4
 
-/** The size of an imported object after decompression, which is also the limit of a writeset. */
+/** The size of an imported object after decompression. */
 export const importBytesMax = 4096 * mebibyte
 /** The amount of row data that a backend collects before it sends it to the agent. */
 export const exportBatchBytes = mebibyte

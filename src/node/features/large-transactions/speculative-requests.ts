@@ -14,7 +14,7 @@ import {
   type Unacknowledged,
 } from '../../feature-api.ts'
 
-/** How many positions the journal may advance during the wait. A record whose first chunk is too old aborts. */
+/** How many positions the journal may advance during the wait before cluster version 6, when a record aborts if its first chunk is too old. */
 const positionsMax = windowDefault / 4
 
 export interface SpeculativeRequestsOptions extends RespondersOptions {
@@ -68,7 +68,7 @@ export const createSpeculativeRequests = (options: SpeculativeRequestsOptions): 
       const { changes } = offer
       const one: OwnRequest = {
         offer,
-        deadline: isInline ? Infinity : changes.first + positionsMax,
+        deadline: isInline || changes.isKeptAlive ? Infinity : changes.first + positionsMax,
         missing: responders.expected(),
         ready: Promise.withResolvers(),
         stopClock: () => undefined,

@@ -10,7 +10,7 @@ import { keyBytes, type ChunkedChanges } from '../../../../core/writeset.ts'
 import { insertMessage, payloadOf, relationBody, relationMessage } from '../../../../wire/pgoutput/testing/fixtures.ts'
 import { createBatch } from '../../../apply/batch.ts'
 import type { Capture } from '../../../capture/capture.ts'
-import type { Writeset } from '../../../capture/writeset.ts'
+import type { ChunkSink, Writeset } from '../../../capture/writeset.ts'
 import type { Conflict, Outcome, Participant } from '../../../contract.ts'
 import type { ApplyTarget } from '../../executor.ts'
 import { ddlSchemaKey, packKey, rowSchemaKey } from '../fixtures.ts'
@@ -130,6 +130,7 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
     onSchemaChange: () => world.waitForStep(agent),
   }
   const order = createOrder({
+    mayKeepAlive: () => true,
     node,
     incarnation,
     journal,
@@ -158,20 +159,16 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
   } as unknown as Capture
 
   /** Appends the messages as chunks, one message per chunk. */
-  const sendChunks = async (messages: readonly Buffer[]): Promise<ChunkedChanges> => {
-    const transaction = order.nextTransaction()
-    const parts = messages.map((message) => payloadOf([message]))
-    const positions: Position[] = []
-    for (const [index, part] of parts.entries()) positions.push(await order.appendChunk(transaction, index, part))
-    const [first, last] = [positions[0], positions.at(-1)]
-    assert(first !== undefined && last !== undefined, 'a writeset has messages')
-    const byteLength = parts.reduce((sum, part) => sum + part.length, 0)
-    return { kind: 'chunked', transaction, chunks: parts.length, first, last, byteLength }
+  const sendChunks = async (messages: readonly Buffer[], chunks: ChunkSink): Promise<ChunkedChanges> => {
+    let changes: ChunkedChanges | undefined
+    for (const message of messages) changes = await chunks.append(payloadOf([message]))
+    assert(changes !== undefined, 'a writeset has messages')
+    return changes
   }
 
   const submissions = order.openSubmissions({
     capture,
-    async build(changes): Promise<Writeset> {
+    async build(changes, _dependencies, _kind, _submission, openChunks): Promise<Writeset> {
       const transaction = [...running.keys()].find((one) => one.changes === changes) as Transaction
       const messages = messagesOf(transaction.writes)
       const schemaChange = transaction.writes.size === rowNames.length
@@ -185,7 +182,7 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
       const large = !schemaChange && world.random(5) === 0
       const inline = { kind: 'inline', bytes: payloadOf(messages) } as const
       return {
-        changes: large ? await sendChunks(messages) : inline,
+        changes: large ? await sendChunks(messages, openChunks()) : inline,
         keys: Buffer.concat(keys),
         schemaChange,
         empty: false,
