@@ -180,6 +180,20 @@ test('a temporary slot that recovery removed only partly does not block the next
   deepEqual(await query(server.socketDir, 'select 1'), [1])
 })
 
+test('a crash just after the rollback of a new unlogged table does not block the next start', async () => {
+  const options = await newNode()
+  const first = await startPostgres(options)
+  const [walWriter] = await query(first.socketDir, `select pid from pg_stat_activity where backend_type = 'walwriter'`)
+  // The WAL gets the creation of the init fork, but not the rollback.
+  process.kill(Number(walWriter), 'SIGSTOP')
+  const flush = `select pg_logical_emit_message(false, '', '', true)`
+  await rejects(query(first.socketDir, `create unlogged table gone (); ${flush}; select 1 / 0`), { code: '22012' })
+  for (const pid of [first.pid, Number(walWriter)]) process.kill(pid, 'SIGKILL')
+  await using second = await startPostgres(options)
+  deepEqual(await query(second.socketDir, `select to_regclass('gone')`), [null])
+  match(readFileSync(options.logFile, 'utf8'), /File exists/)
+})
+
 test('a server that cannot start reports its last log lines and leaves no process', async () => {
   const options = await newNode()
   await rejects(startPostgres({ ...options, settings: { no_such_setting: '1' } }), (error: unknown) => {

@@ -104,6 +104,12 @@ export const writeHba = (dataDir: string, lines: readonly string[]): void =>
 const lockedWords = /lock file ".*" already exists|pre-existing shared memory block/
 
 /**
+ * Crash recovery fails with this error if the creation of an unlogged table was rolled back just before the crash. It has then restored
+ * the table's init fork, so the next recovery removes the file in time.
+ */
+const staleForkWords = /FATAL: +could not create file "base\/[\d/]+": File exists/
+
+/**
  * Starts the server for a data directory and waits until it responds. It runs in its own session and outlives this
  * process.
  * @throws AllwriteError configuration (invalid directory or path) | postgres (it exited, or did not respond in time) |
@@ -112,7 +118,7 @@ const lockedWords = /lock file ".*" already exists|pre-existing shared memory bl
 export async function startPostgres(options: PostgresOptions): Promise<PostgresServer> {
   prepare(options)
   const retryUntil = performance.now() + lockedRetryMsMax
-  for (;;) {
+  for (let mayRepeatRecovery = true; ;) {
     dropStaleLocks(options.dataDir, socketPath(options.socketDir, options.port))
     if (processesOf(options.dataDir).length === 0) dropHalfRemovedSlots(options.dataDir)
     const logStart = fileSize(options.logFile)
@@ -124,6 +130,10 @@ export async function startPostgres(options: PostgresOptions): Promise<PostgresS
     const words = tailOf(options.logFile, logStart)
     if (failure === 'ended' && lockedWords.test(words) && performance.now() < retryUntil) {
       await delay(100)
+      continue
+    }
+    if (failure === 'ended' && mayRepeatRecovery && staleForkWords.test(words)) {
+      mayRepeatRecovery = false
       continue
     }
     throw new AllwriteError(
