@@ -102,7 +102,10 @@ async function checkSettings(source: Connection, home: Connection): Promise<Find
   )
   return about(
     differing.map(({ name, value }) => `${name}='${value}'`),
-    warning('the source has other server settings than the cluster', 'To keep them, use "allwrite config set".'),
+    warning(
+      'the source has other server settings than the cluster',
+      'To keep them, use "allwrite config set" first. The import computes indexes and generated columns in the time zone of the cluster.',
+    ),
   )
 }
 

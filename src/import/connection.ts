@@ -32,8 +32,11 @@ export interface Connection extends AsyncDisposable {
 const timeouts = ['statement_timeout', 'lock_timeout', 'idle_session_timeout', 'idle_in_transaction_session_timeout']
 const transactionTimeoutSince = 170_000
 
-/** Overrides the defaults of the role and the database. Without row security, a policy causes an error instead of hiding rows. */
-const sessionSql = `${settingsSql}; SET default_transaction_read_only = off; SET row_security = off;
+/**
+ * Overrides the defaults of the role and the database. Without row security, a policy causes an error instead of hiding rows. The time
+ * zone stays, because constraints, indexes and generated columns can depend on it.
+ */
+const sessionSql = `${settingsSql}; RESET timezone; SET default_transaction_read_only = off; SET row_security = off;
   SET default_transaction_isolation = 'read committed'; SET xmloption = content; SET standard_conforming_strings = on`
 
 const fieldsOf = (thrown: unknown) => thrown as Partial<Record<'code' | 'message' | 'detail' | 'hint', string>>

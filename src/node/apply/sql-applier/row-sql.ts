@@ -100,6 +100,8 @@ export interface RowLookup {
   readonly scope?: Scope
   /** True if the origin may have printed the row with other output functions than this node has. */
   readonly byBuiltInText?: boolean
+  /** True if the row was printed under other settings, such as another time zone. */
+  readonly hasOtherSettings?: boolean
 }
 
 /**
@@ -111,7 +113,7 @@ const rowCondition = (
   relation: Relation,
   tuple: readonly Value[],
   firstParameter: number,
-  { keyNames, generated, at, scope = 'ONLY ', byBuiltInText = false }: RowLookup,
+  { keyNames, generated, at, scope = 'ONLY ', byBuiltInText = false, hasOtherSettings = false }: RowLookup,
 ): SqlStatement => {
   if (at !== undefined) return { text: `ctid OPERATOR(pg_catalog.=) $${firstParameter}`, values: [at] }
   const values: (string | null)[] = []
@@ -119,11 +121,13 @@ const rowCondition = (
     values.push(textOf(value))
     return `$${firstParameter + values.length - 1}`
   }
+  const textIs = (name: string, given: string): string =>
+    outputIs(name, hasOtherSettings ? `pg_catalog.concat(${typed(relation, name, given)})` : given)
   const keys = keyColumns(relation, keyNames)
   if (keys.length > 0) {
     const conditions = keys.map(({ column, index }) => {
       const given = placeholder(tuple[index])
-      if (!hasBuiltInEquality(column)) return outputIs(column.name, given)
+      if (!hasBuiltInEquality(column)) return textIs(column.name, given)
       // Compared with an object identifier, a parameter without a type would be parsed as a number.
       const value = identifierTypes.includes(column.typeOid) ? typed(relation, column.name, given) : given
       return `${quoteIdentifier(column.name)} OPERATOR(pg_catalog.=) ${value}`
@@ -137,7 +141,7 @@ const rowCondition = (
     if (value === null) return [isNull(name)]
     return [
       isNotNull(name),
-      byBuiltInText ? builtInTextIs(relation, name, placeholder(value)) : outputIs(name, placeholder(value)),
+      byBuiltInText ? builtInTextIs(relation, name, placeholder(value)) : textIs(name, placeholder(value)),
     ]
   })
   const where = conditions.length === 0 ? 'true' : conditions.join(' AND ')

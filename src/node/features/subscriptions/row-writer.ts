@@ -19,7 +19,11 @@ type Update = Extract<RowChange, { kind: 'update' }>
 
 /** Like `rowChangeSql`, which compares a key of a user's type by its text. A second comparison can use the index. */
 function changeSql(target: Target, change: RowChange, generated?: ReadonlySet<string>): SqlStatement | undefined {
-  const sql = rowChangeSql(target.relation, change, generated === undefined ? target : { ...target, generated })
+  const sql = rowChangeSql(target.relation, change, {
+    ...target,
+    hasOtherSettings: true,
+    ...(generated && { generated }),
+  })
   if (sql === undefined || change.kind === 'insert' || target.customKeys.length === 0) return sql
   const row = change.old ?? change.new
   const values = [...sql.values]

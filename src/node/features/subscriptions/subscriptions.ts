@@ -80,6 +80,17 @@ const warnOfOmitted = (tables: readonly string[]): PublisherNotice[] =>
     hint: 'Use ALTER TABLE ... SET LOGGED on the publisher, and refresh the subscription.',
   }))
 
+/**
+ * Sets the time zone that a session of role $1 would have, as in PostgreSQL's apply worker. Generated columns, constraints and triggers
+ * can depend on it.
+ */
+const timeZoneSql = `SELECT set_config('timezone', coalesce(
+  (SELECT split_part(pair, '=', 2) FROM pg_db_role_setting s, unnest(s.setconfig) pair
+    WHERE pair ILIKE 'timezone=%' AND s.setrole IN (0, (SELECT oid FROM pg_roles WHERE rolname = $1))
+      AND s.setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
+    ORDER BY s.setrole DESC, s.setdatabase DESC LIMIT 1),
+  (SELECT setting FROM pg_file_settings WHERE name ILIKE 'timezone' AND applied), 'UTC'), false)`
+
 const listSql = `SELECT allwrite.subscription_facts(s.name)::text AS facts FROM allwrite.subscription s ORDER BY s.name`
 
 export const createSubscriptions = (options: SubscriptionsOptions): Subscriptions => {
@@ -128,6 +139,7 @@ export const createSubscriptions = (options: SubscriptionsOptions): Subscription
     await client.query(
       `${settingsSql}; SET search_path = public; SET default_transaction_read_only = on; SET allwrite.transaction_ids = none`,
     )
+    await client.query(timeZoneSql, [facts.owner])
     const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid')
     const pid = Number(rows[0]?.pid)
     const transactions = createInternalTransactions(client, pid, nodeApi, () => options.cancel(pid))
