@@ -18,7 +18,7 @@ import { checkingSchema } from './run.ts'
 import { dumpUnchangedSchema, refreshViews, restoreConstraints } from './schema.ts'
 import { copySequences } from './sequences.ts'
 import { findDifferingTables, listTables, type Table } from './tables.ts'
-import { enableWayBack, prepareWayBack, removeWayBack, type Address } from './way-back.ts'
+import { enableWayBack, prepareWayBack, removeWayBack, requireWayBack, type Address } from './way-back.ts'
 
 export interface CutoverOptions {
   /** Whether to compare the tables that the subscription follows. The others are always compared. */
@@ -152,7 +152,12 @@ export async function cutOver(context: ImportContext, options: CutoverOptions): 
     const existing = await namesOf(home, 'SELECT datname FROM pg_database')
     for (const { target, database } of moves)
       if (!existing.includes(database.target) || (await readEntry(target, 'following')) === undefined) throw unfinished
-    await syncGlobals(context, home, plan)
+    if (options.wayBack !== undefined) for (const move of moves) await requireWayBack(move)
+    const changed = warning(
+      'the cutover has copied these recent changes to roles and databases',
+      'If a change was only meant to stop the application on the source, undo it in the cluster.',
+    )
+    for (const finding of about(await syncGlobals(context, home, plan), changed)) context.report(formatFinding(finding))
     await verify(context, home, moves, options)
     await addEntry(home, 'cutover')
   }

@@ -26,16 +26,27 @@ export const dropPublications = (side: Connection, name: string): Promise<unknow
 /**
  * Publishes the tables of either side, replacing any earlier publications of that name.
  * @param begin starts the transaction
+ * @param unmatchable the tables whose rows the subscriber could not find for an update
  * @returns the tables
  */
-export const publishTables = (move: Move, side: Connection, name: string, begin = 'BEGIN'): Promise<Table[]> =>
+export const publishTables = (
+  move: Move,
+  side: Connection,
+  name: string,
+  begin = 'BEGIN',
+  unmatchable: readonly string[] = [],
+): Promise<Table[]> =>
   side.use(async (client) => {
     // A cluster adjusts its replica identities to a new publication, so the tables are examined afterwards.
     await client.query(
       `${begin}; DROP PUBLICATION IF EXISTS ${publicationsOf(name)};
        CREATE PUBLICATION ${name}; CREATE PUBLICATION ${name}_inserts WITH (publish = 'insert, truncate')`,
     )
-    const { rows: tables } = await client.query<Table>(tablesQuery(move))
+    const tables = (await client.query<Table>(tablesQuery(move))).rows.map((table): Table =>
+      table.publishable === 'all' && unmatchable.includes(table.name)
+        ? Object.assign(table, { publishable: table.hasUniqueIndex ? 'none' : 'inserts' } as const)
+        : table,
+    )
     for (const [publication, kind] of [
       [name, 'all'],
       [`${name}_inserts`, 'inserts'],

@@ -129,17 +129,21 @@ async function runSteps(home: Connection, steps: readonly Step[]): Promise<void>
   }
 }
 
-/** Undoes the properties that the source no longer has, and applies its new ones. */
-export async function syncGlobals(context: ImportContext, home: Connection, plan: Plan): Promise<void> {
+/** Undoes the properties that the source no longer has, and applies its new ones. Returns a description of each change. */
+export async function syncGlobals(context: ImportContext, home: Connection, plan: Plan): Promise<string[]> {
   await using source = connectSource(context)
   const names = Object.fromEntries(plan.databases.map((database) => [database.source, database.target]))
   const wanted = await readProperties(source, plan, names)
   const applied = await readEntries<Applied>(home, prefix)
   const keys = new Set(wanted.map(keyOf))
-  await runSteps(home, [
-    ...undoSteps([...applied].filter(([key]) => !keys.has(key))),
-    ...wanted.filter((property) => !applied.has(keyOf(property))).map(applyStep),
-  ])
+  const undone = undoSteps([...applied].filter(([key]) => !keys.has(key)))
+  const added = wanted.filter((property) => !applied.has(keyOf(property)))
+  await runSteps(home, [...undone, ...added.map(applyStep)])
+  const isReplaced = ({ sql }: Step): boolean => added.some(({ undo }) => undo === sql)
+  return [
+    ...undone.filter((step) => !isReplaced(step)).map(({ sql }) => sql),
+    ...added.map(({ title, sql }) => title ?? sql),
+  ]
 }
 
 /** Undoes the applied properties of the roles and databases that still exist. Returns the statements that other objects prevent. */

@@ -5,6 +5,7 @@
  */
 import { connectionTo, inParallel, type Connection } from './connection.ts'
 import { awsExtensions } from './dump.ts'
+import { about, formatFinding, warning } from './finding.ts'
 import { isUserSchema, namesOf, type Move } from './plan.ts'
 
 export interface Table {
@@ -13,6 +14,7 @@ export interface Table {
   /** The quoted names of the columns that are not generated. */
   readonly columns: readonly string[]
   readonly hasGenerated: boolean
+  readonly hasUniqueIndex: boolean
   /** For an extension's configuration table, the WHERE clause that selects the user's rows. Otherwise null. */
   readonly filter: string | null
   readonly isUnlogged: boolean
@@ -42,16 +44,18 @@ export const dumpedRelations = `
 const tablesSql = `
 WITH listed AS (
   SELECT c.*, n.nspname, x.extcondition[array_position(x.extconfig, c.oid)] AS filter,
-         ARRAY(SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attgenerated <> '' AND NOT a.attisdropped) AS generated
+         ARRAY(SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attgenerated <> '' AND NOT a.attisdropped) AS generated,
+         EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND (i.indisunique OR i.indisexclusion)) AS has_unique_index
     FROM pg_class c ${dumpedRelations} AND c.relkind = 'r')
 SELECT format('%I.%I', c.nspname, c.relname) AS name, c.filter, c.generated <> '{}' AS "hasGenerated", c.relpersistence = 'u' AS "isUnlogged",
+       c.has_unique_index AS "hasUniqueIndex",
        ARRAY(SELECT quote_ident(a.attname) FROM pg_attribute a
               WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = '' ORDER BY a.attnum) AS columns,
        CASE WHEN c.relpersistence = 'u' OR c.filter IS NOT NULL THEN 'none'
             WHEN c.relreplident = 'f' AND (c.generated = '{}' OR current_setting('server_version_num')::int < 180000) THEN 'all'
             WHEN EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisvalid AND i.indimmediate AND NOT i.indkey::int2[] && c.generated
                             AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END) THEN 'all'
-            WHEN EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND (i.indisunique OR i.indisexclusion)) THEN 'none'
+            WHEN c.has_unique_index THEN 'none'
             ELSE 'inserts' END AS publishable,
        EXISTS (SELECT FROM pg_publication_rel r JOIN pg_publication p ON p.oid = r.prpubid WHERE r.prrelid = c.oid AND p.pubname = $2) AS "isFollowed",
        pg_table_size(c.oid)::float8 AS bytes, c.reltuples::float8 AS "estimatedRows"
@@ -70,26 +74,46 @@ export const listTables = (move: Move): Promise<Table[]> =>
 /** Returns the FROM clause, without that word, that selects the rows of a table. */
 export const rowsOf = ({ name, filter }: Table): string => `ONLY ${name} ${filter ?? ''}`
 
-/** Returns the tables whose row counts or sums of row hashes differ. Generated columns are not compared. */
+interface Checksums {
+  readonly written: string
+  /** Includes the generated columns. */
+  readonly whole: string
+}
+
+/**
+ * Returns the tables whose row counts or sums of row hashes differ. A difference in generated columns only causes a warning, because
+ * the cluster must compute those itself.
+ */
 export async function findDifferingTables(move: Move, tables: readonly Table[]): Promise<Table[]> {
   const { context, database } = move
   const [encoding] = await namesOf(move.source, 'SHOW server_encoding')
-  const checksum = async (from: Connection, table: Table): Promise<string | undefined> => {
-    const row = `ROW(${table.columns.join(', ')})::text COLLATE "C"`
-    // The hash depends on the bytes, and thus on the encoding.
+  // The hash depends on the bytes, and thus on the encoding.
+  const sumOf = (columns: string): string => {
+    const row = `ROW(${columns})::text COLLATE "C"`
     const text = encoding === 'UTF8' ? row : `encode(convert_to(${row}, 'UTF8'), 'hex')`
-    return (
-      await namesOf(from, `SELECT concat(count(*), ' ', sum(hashtextextended(${text}, 0))) FROM ${rowsOf(table)}`)
-    )[0]
+    return `concat(count(*), ' ', sum(hashtextextended(${text}, 0)))`
   }
-  const differing = new Set<Table>()
+  const checksums = (from: Connection, table: Table): Promise<Checksums | undefined> =>
+    from.use(async (client) => {
+      await client.query(`SET timezone = 'UTC'`)
+      const whole = table.hasGenerated ? sumOf(`${table.name}.*`) : `''`
+      const sql = `SELECT ${sumOf(table.columns.join(', '))} AS written, ${whole} AS whole FROM ${rowsOf(table)}`
+      return (await client.query<Checksums>(sql)).rows[0]
+    })
+  const [differing, recomputed] = [new Set<Table>(), [] as string[]]
   await inParallel(context.jobs, tables, async (taken) => {
     await using source = connectionTo(context.source, database.source)
     await using target = connectionTo(context.cluster, database.target)
     for (const table of taken) {
-      const [theirs, ours] = await Promise.all([checksum(source, table), checksum(target, table)])
-      if (theirs !== ours) differing.add(table)
+      const [theirs, ours] = await Promise.all([checksums(source, table), checksums(target, table)])
+      if (theirs?.written !== ours?.written) differing.add(table)
+      else if (theirs?.whole !== ours?.whole) recomputed.push(table.name)
     }
   })
+  const finding = warning(
+    'the generated columns of these tables have other values than on the source',
+    'Their expressions depend on a setting such as TimeZone, or on the version of PostgreSQL. Check the values before you use the cluster.',
+  )
+  for (const one of about(recomputed, finding)) move.report(formatFinding(one))
   return tables.filter((table) => differing.has(table))
 }

@@ -12,7 +12,7 @@ import { about, error, warning, type Finding } from './finding.ts'
 import { readProperties } from './globals.ts'
 import { withoutTriggers } from './ledger.ts'
 import { createDatabase, describeLocale, dropDatabase, type Locale } from './locale.ts'
-import type { Move } from './plan.ts'
+import { isOutsideExtensions, namesOf, type Move } from './plan.ts'
 import { isRefresh, objectsPerTransaction } from './schema.ts'
 
 const trialDatabase = 'allwrite_import_check'
@@ -104,6 +104,24 @@ async function compareCollations(source: Connection, trial: Connection): Promise
   )
 }
 
+/** Lists the built-in functions, and those of extensions, whose privileges pg_dump would restore. */
+const grantedSql = `SELECT p.oid::regprocedure FROM pg_proc p LEFT JOIN pg_init_privs i ON i.classoid = 'pg_proc'::regclass AND i.objoid = p.oid,
+       coalesce(i.initprivs, acldefault('f', p.proowner)) initial
+ WHERE NOT (p.proacl @> initial AND p.proacl <@ initial)
+   AND (p.pronamespace = 'pg_catalog'::regnamespace OR NOT ${isOutsideExtensions('pg_proc', 'p.oid')}
+        AND p.oid NOT IN (SELECT e.objid FROM pg_depend e JOIN pg_extension x ON x.oid = e.refobjid WHERE x.extname = ANY ($1) OR x.extname = 'pg_cron'))`
+
+async function findStaleGrants({ source, plan }: Move, trial: Connection): Promise<Finding[]> {
+  const granted = await namesOf(source, grantedSql, [plan.selection.excludedExtensions])
+  return about(
+    await namesOf(trial, 'SELECT name FROM unnest($1::text[]) name WHERE to_regprocedure(name) IS NULL', [granted]),
+    error(
+      'the source has privileges on these functions, which the cluster has with other arguments or not at all',
+      'Revoke them on the source, and grant them in the cluster after the cutover.',
+    ),
+  )
+}
+
 export async function runTrial(move: Move, home: Connection, locale: Locale): Promise<Finding[]> {
   // A killed check leaves the database behind.
   await dropDatabase(home, trialDatabase)
@@ -122,6 +140,7 @@ export async function runTrial(move: Move, home: Connection, locale: Locale): Pr
     return [
       ...(await tryProperties(move, home)),
       ...(await trySchema(move, trial)),
+      ...(await findStaleGrants(move, trial)),
       ...(await compareCollations(move.source, trial)),
     ]
   } finally {

@@ -5,6 +5,7 @@
  * @module
  */
 import { randomBytes } from 'node:crypto'
+import { AllwriteError } from '../core/errors.ts'
 import { quoteIdentifier, quoteLiteral } from '../core/quote.ts'
 import { verifierOfPassword } from '../wire/pgwire/scram-client.ts'
 import { formatConninfo, type Connection } from './connection.ts'
@@ -12,6 +13,7 @@ import { dropSlot, dropSubscription, hasSubscription, publicationsOf, publishTab
 import { about, formatFinding, warning } from './finding.ts'
 import { withoutTriggers } from './ledger.ts'
 import { namesOf, type Move } from './plan.ts'
+import { listTables } from './tables.ts'
 
 export interface Address {
   readonly host: string
@@ -24,6 +26,65 @@ const scramIterations = 4_096
 /** The name of a database's subscription on the source, and of its role, slot and publication in the cluster. */
 const nameOf = ({ database }: Move): string => database.feed.replace('import', 'way_back')
 
+/** Lists the columns by which each table's rows are found. They are null for FULL on a publisher ($2), and without a key. */
+const keysSql = `SELECT t.name, (
+    SELECT ARRAY(SELECT a.attname::text FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1]))
+      FROM pg_index i WHERE i.indrelid = c.oid AND i.indimmediate AND NOT ($2 AND c.relreplident = 'f')
+       AND CASE c.relreplident WHEN 'i' THEN i.indisreplident ELSE i.indisprimary END) AS key
+  FROM unnest($1::text[]) t (name) JOIN pg_class c ON c.oid = t.name::regclass`
+
+async function readKeys(
+  side: Connection,
+  names: readonly string[],
+  isPublisher: boolean,
+): Promise<Map<string, string[] | null>> {
+  const rows = await side.query<{ name: string; key: string[] | null }>(keysSql, [names, isPublisher])
+  return new Map(rows.map(({ name, key }) => [name, key]))
+}
+
+const hasEquality = (side: Connection, table: string): Promise<boolean> =>
+  side.query(`SELECT DISTINCT * FROM ONLY ${table} LIMIT 0`).then(
+    () => true,
+    // A table without columns gives a syntax error.
+    (thrown: unknown) => (/^42(?:883|601)$/.test(AllwriteError.from(thrown).sqlState) ? false : Promise.reject(thrown)),
+  )
+
+/**
+ * A change whose row the source cannot look up would stop its subscription. The cluster may have another replica identity than the
+ * source (ADR 70), and then sends whole rows. Returns the tables for which that does not help.
+ */
+async function matchIdentities(move: Move): Promise<string[]> {
+  const names = (await listTables(move)).filter(({ filter }) => filter === null).map(({ name }) => name)
+  const [needed, sent] = [await readKeys(move.source, names, false), await readKeys(move.target, names, true)]
+  const unmatchable: string[] = []
+  for (const [name, key] of needed) {
+    const sentKey = sent.get(name)
+    if (key === null && !(await hasEquality(move.source, name))) unmatchable.push(name)
+    else if (sentKey != null && key?.every((column) => sentKey.includes(column)) !== true) {
+      move.report(`setting REPLICA IDENTITY FULL on ${name} for the way back`)
+      await move.target.use((client) =>
+        client.query(`${withoutTriggers}; ALTER TABLE ONLY ${name} REPLICA IDENTITY FULL`),
+      )
+    }
+  }
+  return unmatchable
+}
+
+/** @throws AllwriteError if the source's role may not create a subscription. Nothing is changed. */
+export async function requireWayBack({ source }: Move): Promise<void> {
+  const sql = `BEGIN; CREATE SUBSCRIPTION allwrite_way_back CONNECTION 'password=none' PUBLICATION none WITH (connect = false); ROLLBACK`
+  await source
+    .use((client) => client.query(sql))
+    .catch((thrown: unknown) => {
+      const { sqlState, message } = AllwriteError.from(thrown)
+      if (sqlState !== '42501') throw thrown
+      throw new AllwriteError('configuration', 'cannot set up the way back', {
+        detail: message,
+        hint: 'Use a superuser of the source, or from PostgreSQL 16 on a member of pg_create_subscription. The cutover has not begun.',
+      })
+    })
+}
+
 async function prepare(home: Connection, move: Move, { host, port }: Address): Promise<void> {
   const { context, database, source, target } = move
   const name = nameOf(move)
@@ -32,7 +93,7 @@ async function prepare(home: Connection, move: Move, { host, port }: Address): P
     `CREATE ROLE ${name} LOGIN REPLICATION PASSWORD ${quoteLiteral(verifierOfPassword(password, randomBytes(16), scramIterations))}`,
   )
   await home.query(`GRANT CONNECT ON DATABASE ${quoteIdentifier(database.target)} TO ${name}`)
-  const tables = await publishTables(move, target, name, `BEGIN; ${withoutTriggers}`)
+  const tables = await publishTables(move, target, name, `BEGIN; ${withoutTriggers}`, await matchIdentities(move))
   const incomplete = tables.filter(({ publishable }) => publishable !== 'all').map((table) => table.name)
   const finding = warning(
     'the way back omits changes to these tables',

@@ -88,6 +88,7 @@ test(
     await sql(
       at(old.url, 'odd'),
       `create extension adminpack; create table place (at tid); create view places as table place;
+     create extension pg_stat_statements; grant execute on function pg_stat_statements_reset to pg_monitor;
      create table keyless (n int); create unlogged table cache (id int primary key)`,
     )
     await sql(cluster.url, 'create database sorted')
@@ -97,6 +98,7 @@ test(
       /^error: odd: the cluster rejects EXTENSION - adminpack.*\n.*--exclude-extension/m,
       /^error: odd: the cluster rejects TABLE public place /m,
       /^error: odd: the cluster rejects the setting session_replication_role of DATABASE odd/m,
+      /^error: odd: the source has privileges on these functions.*pg_stat_statements_reset\(oid,oid,bigint\)/m,
       /^error: latin: the cluster cannot create a database with the locale C in LATIN1.*\n.*--change-locale/m,
       /^error: sorted: its locale is ICU en-US, but the existing database "sorted" has C.UTF-8/m,
       /^warning: odd: these unlogged tables.*public.cache/m,
@@ -104,7 +106,10 @@ test(
     ])
       assert.match(output, finding)
     assert.doesNotMatch(output, /VIEW/)
-    assert.match(await expect(1, 'allwrite import "$OLD" --database latin'), /Nothing has been changed/)
+    assert.match(
+      await expect(1, 'allwrite import "$OLD" --database latin --database sorted'),
+      /Nothing has been changed/,
+    )
     assert.match(await expect(1, 'allwrite import "$OLD" --cutover'), /not following the source/)
     assert.match(
       await expect(1, 'allwrite import "$OLD"', loginAs(old.url, 'postgres')),
@@ -142,6 +147,11 @@ test(
     const vault = at(cluster.url, 'vault')
     assert.equal(await value(vault, 'select sum(balance)::int from account'), 3)
     assert.equal(await value(vault, `select rolsuper or rolcanlogin from pg_roles where rolname = 'rdsadmin'`), false)
+
+    assert.match(
+      await expect(1, 'allwrite import "$OLD" --cutover --way-back new.example.com:15432', master),
+      /cannot set up the way back/,
+    )
 
     // This rewrite changes neither the schema nor the stream.
     await sql(bank, 'alter table account alter balance type int using balance + 1')
@@ -201,6 +211,13 @@ const schema = `${loadTable};
   create table parts (id int primary key) partition by range (id);
   create table parts_low partition of parts for values from (0) to (100);
   insert into parts values (1);
+  create function day_of(timestamptz) returns date language sql immutable as 'select $1::date';
+  create table sale (id int primary key, at timestamptz, day date generated always as (day_of(at)) stored, check (at::date = '2024-03-02'));
+  insert into sale values (1, '2024-03-02 00:30');
+  create table shift (at timestamptz, n int); alter table shift replica identity full; insert into shift values (now(), 1);
+  create table coded (id int primary key, code text not null unique, other text unique);
+  alter table coded replica identity using index coded_code_key; insert into coded values (1, 'a', 'x');
+  create table event (payload json); insert into event values ('{}');
   create table nothing (); insert into nothing default values;
   create table changes (name text);
   create function note() returns trigger language plpgsql as $$ begin insert into public.changes values (new.name); return new; end $$;
@@ -211,7 +228,20 @@ const schema = `${loadTable};
   select lo_from_bytea(4242, 'picture'), lo_from_bytea(4243, 'gone'), lo_from_bytea(4244, repeat('x', 5000000)::bytea);
   grant select on large object 4242 to readers`
 
-const tables = ['load', 'person', '"Order Items"', 'visit', 'cache', 'parts', 'nothing', 'changes', 'people']
+const tables = [
+  'load',
+  'person',
+  '"Order Items"',
+  'visit',
+  'cache',
+  'parts',
+  'nothing',
+  'changes',
+  'people',
+  'sale',
+  'shift',
+  'coded',
+]
 const contents = (url: string): Promise<unknown[][]> =>
   sql(
     url,
@@ -287,12 +317,14 @@ test('a database moves under load while the command and a node are killed', { sk
       source,
       `delete from visit where person = 2; delete from person where id = 2; update cache set key = 'new';
        insert into person (name) values ('Ward'); insert into "Order Items" (person) values (3);
-       select lo_put(4242, 0, 'P'), lo_unlink(4243); refresh materialized view people; alter role app password 'secret'`,
+       select lo_put(4242, 0, 'P'), lo_unlink(4243); refresh materialized view people; alter role app password 'secret';
+       insert into sale values (2, '2024-03-02 00:45'); update shift set n = 2; alter role readers connection limit 0`,
     )
-    assert.match(
-      await expect(0, 'allwrite import "$OLD" --cutover --way-back new.example.com:15432'),
-      /checksums match/,
-    )
+    const output = await expect(0, 'allwrite import "$OLD" --cutover --way-back new.example.com:15432')
+    assert.match(output, /checksums match/)
+    assert.match(output, /copied these recent changes.*ALTER ROLE readers CONNECTION LIMIT 0/)
+    assert.match(output, /the way back omits changes to these tables.*public.event/)
+    assert.doesNotMatch(output, /generated columns/)
     assert.deepEqual(await contents(shop), await contents(source))
     const sorted = `select string_agg(name, ' ' order by name), current_setting('timezone') from person`
     assert.deepEqual(await sql(shop, sorted), [['adams Émile Ward Young Zhang', 'Europe/Paris']])
@@ -308,7 +340,13 @@ test('a database moves under load while the command and a node are killed', { sk
 
   await t.test('the way back carries a later write', async () => {
     assert.equal(await value(shop, `insert into person (name) values ('later') returning id > 6`), true)
-    await sql(shop, `update visit set note = 'later'`, 'refresh materialized view people')
+    await sql(
+      shop,
+      `update coded set other = 'y'`,
+      'delete from event',
+      `update visit set note = 'later'`,
+      'refresh materialized view people',
+    )
     await until('the source has the write', async () => (await value(source, 'select note from visit')) === 'later')
     await sql(source, 'refresh materialized view people')
     assert.deepEqual(await contents(source), await contents(shop))

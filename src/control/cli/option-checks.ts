@@ -22,7 +22,8 @@ export function addOptionChecks(command: Command): Command {
   for (const option of command.options) {
     const parse = parsers[/<(\w+)>$/.exec(option.flags)?.[1] ?? '']
     if (parse !== undefined && option.parseArg === undefined) option.argParser(asArgumentParser(parse))
-    if (singleUse.test(option.long ?? '')) rejectRepetition(command, option)
+    if (singleUse.test(option.long ?? '') && !option.description.endsWith('(repeatable)'))
+      rejectRepetition(command, option)
     if (option.isBoolean() && option.envVar !== undefined) parseFlagVariable(command, option, option.envVar)
   }
   for (const argument of command.registeredArguments)
