@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { AllwriteError } from '../../../core/errors.ts'
 import { markChannel } from '../../../core/notification-marks.ts'
 import { mayHaveLiteral } from '../../../wire/pgwire/parse-settings.ts'
 import type { Report } from '../../../wire/pgwire/report.ts'
@@ -14,12 +15,14 @@ import { listenForMarks, stopMarks, type Listener } from './listens.ts'
 import { HeldLocks } from './locks.ts'
 import { carriedPins, lockPin, pidPin } from './mobility.ts'
 import { NotificationCursor } from './notification-cursor.ts'
+import { renewLease } from './parked-lease.ts'
 import { readMovableState, type Commands } from './state.ts'
 
 /** Implemented in session/session.ts. */
 interface CarryingSession extends Listener {
   readonly state: SessionState
   readonly setAside: object | undefined
+  killAtOnce(error: AllwriteError): void
 }
 
 /** Lasts from the loss of a session's connection until another one has its state. */
@@ -59,6 +62,8 @@ export class CarriedState {
   /** False on an agent of release 0.5.0, which does not report this state. */
   isKnown = true
   suspension: Suspension | undefined
+  /** Runs from the first parking until the suspension ends. Before it resumes, the session may wait long for an outcome. */
+  lease: ReturnType<typeof renewLease> | undefined
   /** The settings of the PREPARE commands since the last refresh, by the statement's name. */
   readonly #prepared = new Map<string, Readonly<Record<string, string>>>()
 
@@ -144,7 +149,25 @@ export class CarriedState {
       () => false,
     )
     this.suspension = { ...claim, parking, fencing }
-    void parking.then(() => server.destroy())
+    void parking.then((atMs) => {
+      server.destroy()
+      if (atMs !== undefined && this.suspension !== undefined) this.lease ??= this.#startLease(atMs)
+    })
+  }
+
+  #startLease(parkedAtMs: number): ReturnType<typeof renewLease> {
+    const pins = [...(this.suspension?.hasLocks ? [lockPin] : []), ...(this.pid ? [pidPin] : [])]
+    const lease = renewLease(parkedAtMs, () => this.#parkAgain(), pins)
+    lease.signal.addEventListener('abort', () => {
+      if (!this.locks.isEmpty) this.#session.killAtOnce(AllwriteError.from(lease.signal.reason))
+    })
+    return lease
+  }
+
+  /** Call it when another connection has the session's state. */
+  endSuspension(): void {
+    this.lease?.[Symbol.dispose]()
+    this.suspension = this.lease = undefined
   }
 
   /**
@@ -164,14 +187,14 @@ export class CarriedState {
   }
 
   /** Renews the lease of the parked locks and PID. Resolves to false if it could not. */
-  async parkAgain(): Promise<boolean> {
+  async #parkAgain(): Promise<boolean> {
     return this.suspension !== undefined && (await this.#park(this.suspension, this.locks.possible)) !== undefined
   }
 
   /** Ends a suspension, and frees the parked locks and PID. Never rejects. */
   async release(): Promise<void> {
     const { suspension } = this
-    this.suspension = undefined
+    this.endSuspension()
     if (suspension === undefined || suspension.connections.length === 0) return
     await suspension.parking
     if (await suspension.fencing) await this.#park(suspension, undefined)

@@ -4,7 +4,6 @@
  *
  * @module
  */
-import type { Socket } from 'node:net'
 import type { AllwriteError } from '../../../core/errors.ts'
 import type { EndpointRoutes } from '../../contract.ts'
 import { partitionedError } from '../errors.ts'
@@ -13,20 +12,17 @@ import type { HeldLocks } from './locks.ts'
 /** Implemented in session/session.ts. */
 interface LockingSession {
   readonly context: { readonly routes: EndpointRoutes }
-  readonly client: Socket
   readonly carried: { readonly locks: HeldLocks }
   readonly killed: AllwriteError | undefined
   dropServer(keepsState: boolean): void
-  kill(error: AllwriteError): void
+  killAtOnce(error: AllwriteError): void
 }
 
 /** Call it before the client learns of a new lock. The session's node may grant one that it has cached. */
 export function endIfPartitioned(session: LockingSession): void {
   if (!session.context.routes.isPartitioned || session.killed || session.carried.locks.possible.length === 0) return
   session.dropServer(false)
-  session.kill(partitionedError())
-  // The session may be waiting for the outcome of a request, which the partition withholds.
-  setImmediate(() => session.client.writableEnded || session.client.destroy())
+  session.killAtOnce(partitionedError())
 }
 
 /** Returns a function that stops it. */

@@ -3,7 +3,7 @@
  *
  * Contract
  * 1. The session keeps its advisory locks, LISTEN, PREPARE and PID. Its client notices only a delay.
- * 2. While the steps run, the pool renews the lease of the parked locks and PID. If a step or the renewal fails, the session ends (57P01),
+ * 2. Until the last step has run, the pool renews the lease of the parked locks and PID. If a step or the renewal fails, the session ends (57P01),
  *    before the cluster gives its locks to another session.
  * 3. It loses only the prepared statements that it could not execute anyway.
  *
@@ -23,7 +23,6 @@ import { NodeLaggingError, restoreSessionState } from '../session/restore-state.
 import type { PooledSession } from '../session/session.ts'
 import { resumeListens } from './listens.ts'
 import { immovablePins, lockPin, pidPin, pinsOf } from './mobility.ts'
-import { renewLease } from './parked-lease.ts'
 import { readMovableState, run } from './state.ts'
 
 /** The session's timeouts are meant for its own statements. */
@@ -54,9 +53,8 @@ export async function resumeSession(session: PooledSession): Promise<void> {
   requireMovable(session)
   try {
     await uninterrupted(session, async (limit) => {
-      const parkedAtMs = await requireParked(session)
-      const pins = parkedPinsOf(session)
-      using lease = pins.length === 0 ? undefined : renewLease(parkedAtMs, () => carried.parkAgain(), pins)
+      await requireParked(session)
+      const lease = parkedPinsOf(session).length === 0 ? undefined : carried.lease
       const signal = lease ? AbortSignal.any([limit, lease.signal]) : limit
       while (!(await tryToResume(session, signal))) await requireParked(session)
     })
@@ -88,12 +86,10 @@ const asFatal = (error: AllwriteError): AllwriteError =>
 /** Returns the state that the cluster keeps for the session only while it is parked. */
 const parkedPinsOf = ({ state }: PooledSession): PinReason[] => [lockPin, pidPin].filter((pin) => state.pins.has(pin))
 
-/** Returns the time at which that state was parked. */
-async function requireParked(session: PooledSession): Promise<number> {
+async function requireParked(session: PooledSession): Promise<void> {
   const atMs = await session.carried.suspension?.parking
   const pins = parkedPinsOf(session)
   if (atMs === undefined && pins.length > 0) throw pinnedLostError(pins)
-  return atMs ?? performance.now()
 }
 
 /** Returns false if the new node has failed too. */
@@ -117,7 +113,7 @@ async function tryToResume(session: PooledSession, signal: AbortSignal): Promise
   } finally {
     signal.removeEventListener('abort', stop)
   }
-  carried.suspension = undefined
+  carried.endSuspension()
   session.last = server
   session.transaction.changes.clear()
   adopt(session, server)

@@ -233,6 +233,12 @@ export class PooledSession implements Borrower {
     this.server?.destroy(true)
   }
 
+  /** The same for a client that must stop relying on its locks, even if the session is waiting for the outcome of a request. */
+  killAtOnce(error: AllwriteError): void {
+    this.kill(error)
+    setImmediate(() => this.client.writableEnded || this.client.destroy())
+  }
+
   // --- messages from the server connection ---
 
   onResponse(type: number, buffer: Buffer, start: number, end: number, part: number): void {
