@@ -181,13 +181,13 @@ test('a subscription copies generated columns, names unlogged tables, and forget
   await until('the copy fails', async () =>
     /duplicate key.*copying table "public.line"/.test(String(await lastError())),
   )
-  await withClient(cluster.url, async (blocker) => {
-    await blocker.query('begin; lock table slow')
-    await sql(cluster.url, 'delete from line')
-    await until('the error is cleared while the next copy waits', async () => (await lastError()) === null)
-    assert.equal(await value(cluster.url, 'select tables_to_copy::int from allwrite.subscriptions'), 1)
-    await blocker.query('rollback')
-  })
+  // Either node may run the subscription.
+  const blockers = await Promise.all([cluster.connect(1), cluster.connect(2)])
+  for (const blocker of blockers) await blocker.query('begin; lock table slow in share mode')
+  await sql(cluster.url, 'delete from line')
+  await until('the error is cleared while the next copy waits', async () => (await lastError()) === null)
+  assert.equal(await value(cluster.url, 'select tables_to_copy::int from allwrite.subscriptions'), 1)
+  for (const blocker of blockers) await blocker.end()
   assert.equal(await value(cluster.url, 'select twice from line'), 2)
   await sql(cluster.url, 'drop subscription lines', 'drop table line, slow, scratch')
   await sql(old.url, 'drop publication lines', 'drop table line, slow, scratch')
