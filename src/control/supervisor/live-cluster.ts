@@ -299,7 +299,7 @@ class ClusterServices {
       // An HTTP client does not wait for the drain to finish. The status shows how many sessions remain.
       setDraining: (id, wanted) =>
         wanted
-          ? new Promise((onBegun, reject) => commands.drainNode(id, () => onBegun()).catch(reject))
+          ? new Promise((onBegun, reject) => void commands.drainNode(id, () => onBegun()).catch(reject))
           : commands.undrainNode(id),
       setPaused: (wanted) => this.#setPaused(wanted),
     })
