@@ -124,6 +124,8 @@ const playTransaction = async (player: Player, transaction: Transaction, allLock
       const lock = { key, session, fromMs: performance.now(), untilMs: 0 }
       if (locks && item === '') for (const list of [held, allLocks]) list.push(lock)
     }
+    // A Sync may still follow.
+    if (responses.includes('C COMMIT') || responses.includes('C ROLLBACK')) held.length = 0
     if (events.some(isProblem))
       return [...events, ...(await player.play({ session, messages: [sync, query('rollback')] })).flat()]
   }

@@ -73,8 +73,9 @@ export const resetRows = `
   insert into @.t select s * 100 + k, k, 'row' from generate_series(1, 3) s, generate_series(1, 3) k;
   delete from @.pair; insert into @.pair select id, id from @.t`
 
+/** Only a truncated row shows its length, because that of a PID varies. */
 export const selectContents = ['t', 'child', 'audited', 'booked', 'pair', 'log', 'numbered', 'shape']
-  .map((table) => `select '${table} ' || left(x::text, 200) || ' ' || length(x::text) from @.${table} x`)
+  .map((table) => `select '${table} ' || left(x::text, 200) || ' ' || greatest(length(x::text), 200) from @.${table} x`)
   .join(' union all ')
 
 export const selectLists = "select id || '|' || items from @.lists"
