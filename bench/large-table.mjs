@@ -1,8 +1,9 @@
 #!/usr/bin/env node
 /**
- * Loads one large table with a single COPY, as pg_restore does, while another client commits a row every 20 ms. Reports the
- * elapsed time, that client's longest commit, and the CPU time and peak memory of each type of process. The machines are
- * directories on this host. Each needs up to three times the table's size on disk, and the first four times.
+ * Loads one large table with TRUNCATE and COPY in one transaction, as `pg_restore --jobs` does, while another client
+ * commits a row every 20 ms. Reports the elapsed time, that client's longest commit, and the CPU time and peak memory of each type
+ * of process. The machines are directories on this host. Each needs up to three times the table's size on disk, and the first four
+ * times.
  *
  *   npm run build && node bench/large-table.mjs --mib 6144 --machines 3
  *   node bench/large-table.mjs --mib 6144 --compressible    # PostgreSQL stores little, but the journal holds every byte
@@ -104,9 +105,11 @@ const before = kinds.map(([kind]) => cpuOf(kind))
 const loaded = new AbortController()
 const writing = writeRows(first.url, loaded.signal)
 const began = performance.now()
-await withClient(first.url, (client) => copyIn(client, 'COPY large FROM STDIN', copyData())).finally(() =>
-  loaded.abort(),
-)
+await withClient(first.url, async (client) => {
+  await client.query('BEGIN; TRUNCATE large')
+  await copyIn(client, 'COPY large FROM STDIN', copyData())
+  await client.query('COMMIT')
+}).finally(() => loaded.abort())
 const seconds = (performance.now() - began) / 1000
 const durations = (await writing).sort((a, b) => a - b)
 

@@ -69,6 +69,31 @@ test('other transactions commit on a node while it applies a large remote transa
   await Promise.all([home.end(), other.end()])
 })
 
+// The index is slow to fill, so that the load lasts long enough to be observed.
+const create = (more = ''): string =>
+  `create table loaded (id int, words text[]${more}); create index on loaded using gin (words) with (fastupdate = off)`
+const load = `insert into loaded (id, words)
+  select g, regexp_split_to_array(md5(g::text) || md5((-g)::text), '[a-c]') from generate_series(1, ${rows}) g`
+for (const [what, setUp, transaction] of [
+  ['a table that it has truncated', create(), `truncate loaded; ${load}`],
+  ['a table that it has altered', create(), `alter table loaded add note text; ${load}`],
+  ['a table with a generated column', create(', twice int generated always as (id * 2) stored'), load],
+] as const)
+  test(`other transactions commit on a node while it applies one that loads ${what}`, { skip }, async () => {
+    const [home, other] = [await cluster.connect(1), await cluster.connect(2)]
+    await home.query(`drop table if exists loaded, sales; create table sales (id int); ${setUp}`)
+    await assertAllEqual(cluster)
+    const loading = home.query(transaction)
+    await until('its rows are being loaded', () => begun(other, 'loaded'), { everyMs: 1 })
+    await other.query('insert into sales values (1)')
+    assert(await begun(other, 'loaded'), 'the commit was acknowledged before the load was committed')
+    await loading
+    await other.query(`set allwrite.consistency = 'cluster'; insert into loaded (id) values (0)`)
+    assert.deepEqual((await other.query('select count(*)::int from loaded')).rows, [{ count: rows + 1 }])
+    await assertAllEqual(cluster)
+    await Promise.all([home.end(), other.end()])
+  })
+
 test(
   'a node that is killed while applying a large transaction has that transaction after it restarts',
   { skip },

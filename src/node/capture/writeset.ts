@@ -59,7 +59,7 @@ const inlineBytesMax = 256 * 1024
  * (etcd/command-line.ts).
  */
 const chunkBytes = 512 * 1024
-/** The size of a bulk load by DDL from which its replay counts as slow. */
+/** The size of the bulk loads by or beside DDL from which their replay counts as slow. */
 const slowLoadBytesMin = 1024 * 1024
 /**
  * The buffer doubles as it grows, but by at most this much spare capacity, so a 1 GB row does not allocate a second
@@ -88,8 +88,8 @@ export interface Writeset {
   /** Absent if the writeset has only plain row changes. */
   readonly footprint?: FootprintBuilder | undefined
   /**
-   * Present if the writeset has DDL that takes long to replay, and that other nodes can run before its position (ADR 56). These
-   * chunks hold the same bytes as `changes`.
+   * Present if the writeset has DDL or TRUNCATE, takes long to replay, and can run on other nodes before its position (ADR 56).
+   * These chunks hold the same bytes as `changes`.
    */
   readonly slowDdl?: ChunkedChanges
   /** True if its only rows count a pooled connection's transaction, as after setval(). No schema change affects them. */
@@ -278,11 +278,10 @@ class Translator implements FrameReader {
   }
 
   get hasSlowDdl(): boolean {
+    const { loadBytes, copiedBytes } = this.#statements
+    const hasManyRows = loadBytes + copiedBytes > slowLoadBytesMin || this.#rows >= slowRowsMin
     const isSlow =
-      this.#scans ||
-      this.#statements.loadBytes > slowLoadBytesMin ||
-      this.#placed >= slowStatementsMin ||
-      (this.#placed > 0 && this.#rows >= slowRowsMin)
+      this.#scans || this.#placed >= slowStatementsMin || ((this.#placed > 0 || this.truncates) && hasManyRows)
     return isSlow && !this.#needsPosition && !this.#beyondStatements
   }
 

@@ -30,9 +30,8 @@ const workerBytesMax = 2 * 1024 * 1024
 const sizeOf = ({ changes }: WrittenTables): number => (changes.kind === 'chunked' ? changes.byteLength : 0)
 
 const isWorthIt = ({ schema }: DatabaseHost, writeset: Writeset): boolean => {
-  if (writeset.schemaChange) return writeset.slowDdl !== undefined
-  // Loading generated values changes catalog rows, which a speculative apply of rows must not keep locked.
-  if (writeset.truncates === true || writeset.loads?.some(({ generated }) => generated) === true) return false
+  if (writeset.slowDdl !== undefined) return true
+  if (writeset.schemaChange || writeset.truncates === true) return false
   return (writeset.together === true && sizeOf(writeset) > workerBytesMax) || schema.requiresSqlApply(writeset)
 }
 

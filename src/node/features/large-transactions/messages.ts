@@ -17,7 +17,7 @@ export interface LargeTransactionId {
 /** The changes to apply speculatively. */
 export interface Offer {
   readonly changes: ChunkedChanges
-  /** The transaction's ID, if it has DDL. Its record may then have the same changes inline. */
+  /** The transaction's ID, if it has DDL or TRUNCATE. Its record may then have the same changes inline. */
   readonly ddlXid?: string
 }
 
