@@ -4,7 +4,7 @@
  * @module
  */
 import { createColors } from 'picocolors'
-import { consoleUrl, formatNodeState, type ClusterStatus, type NodeState, type NodeStatus } from './status.ts'
+import { consoleUrl, formatNodeState, type ClusterStatus, type NodeState, type NodeStatus } from './model/status.ts'
 import { hidePassword } from './config/url-password.ts'
 
 export { hidePassword }

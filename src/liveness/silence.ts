@@ -17,7 +17,7 @@ export const silentMsMax = 2_400
 export const unreachableMsMax = 1_250
 /**
  * If its kernel does not respond, but a majority of the machines does, clients leave a machine after an outage of this many ms
- * (control/machines/machine-silence.ts).
+ * (control/members/machine-silence.ts).
  */
 export const outageMsMin = 250
 /**

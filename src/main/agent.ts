@@ -1,7 +1,7 @@
 /**
  * The agent process, which runs one node of the cluster.
  *
- * Contract: argv[2] names its configuration file (control/config/agent-config.ts), and argv[3] the socket on which it reports
+ * Contract: argv[2] names its configuration file (control/processes/agent-config.ts), and argv[3] the socket on which it reports
  * (control/ipc/channel.ts). On a `stop` message, SIGTERM or SIGINT, it stops its server and exits. If the node cannot
  * continue, it exits with status 1. After a restart, it recovers from the journal.
  *
@@ -11,18 +11,18 @@ import { statfsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import pino from 'pino'
 import { createAwsConfigSource } from '../aws/config.ts'
-import { nodeBindAddresses, readAgentConfig, type AgentConfig } from '../control/config/agent-config.ts'
+import { nodeBindAddresses, readAgentConfig, type AgentConfig } from '../control/processes/agent-config.ts'
 import { pathsOf } from '../control/data-dir/cluster-dir.ts'
 import { openChannel } from '../control/ipc/channel.ts'
-import { requestSupervisor } from '../control/ipc/control-client.ts'
+import { requestSupervisor } from '../control/control-socket/client.ts'
 import { globalDatabaseRows } from '../control/regions/global-database.ts'
-import { findChildren } from '../control/supervisor/child.ts'
-import { configPathOf } from '../control/supervisor/helper-process.ts'
+import { findChildren } from '../control/processes/child.ts'
+import { configPathOf } from '../control/processes/helper-process.ts'
 import { deriveHttpToken } from '../control/http/http-access.ts'
 import { statusEveryMs, type AgentStatus, type ParentMessage } from '../control/ipc/messages.ts'
-import { formatLogLine, serializeError } from '../control/log-text.ts'
+import { formatLogLine, serializeError } from '../control/logs/agent-text.ts'
 import { logLimitsOf } from '../control/logs/options.ts'
-import { createNodeApi } from '../control/http/node-api.ts'
+import { createNodeApi } from '../control/routes/node-api.ts'
 import { holdsSocket } from '../control/http/socket-owner.ts'
 import { newestClusterVersion } from '../core/cluster-version.ts'
 import { AllwriteError } from '../core/errors.ts'

@@ -6,7 +6,7 @@
 import { join } from 'node:path'
 import { runCli } from '../control/cli/program.ts'
 import { readJson } from '../control/json.ts'
-import type { Programs } from '../control/supervisor/programs.ts'
+import type { Programs } from '../control/processes/programs.ts'
 import { readBuildId } from '../installation/build-id.ts'
 import { entryPointPath, packageRoot } from '../installation/paths.ts'
 

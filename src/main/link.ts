@@ -1,7 +1,7 @@
 /**
  * The link process. It accepts connections from the other machines and from remote proxies, and forwards local sockets and ports to the machines.
  *
- * Contract: argv[2] names a JSON file (control/machines/link-config.ts), which is reread on SIGHUP. The process sends
+ * Contract: argv[2] names a JSON file (control/members/link-config.ts), which is reread on SIGHUP. The process sends
  * `ready` on the socket in argv[3] (control/ipc/channel.ts) when it is listening and has set up its tunnels. On
  * `reopen`, it reads its certificates again and repeats `ready`. It exits with status 0 on SIGTERM or SIGINT, and with 1 if it cannot
  * listen.
@@ -11,8 +11,8 @@
 import { dirname, join } from 'node:path'
 import { logLimitsOf } from '../control/logs/options.ts'
 import { openChannel } from '../control/ipc/channel.ts'
-import { readCredentials } from '../control/machines/credentials.ts'
-import { serviceNames, readLinkConfig } from '../control/machines/link-config.ts'
+import { readCredentials } from '../control/members/credentials.ts'
+import { serviceNames, readLinkConfig } from '../control/members/link-config.ts'
 import { Gateway, gatewayConfigReader } from '../control/remote-proxy/machine/gateway.ts'
 import { AllwriteError } from '../core/errors.ts'
 import { openTunnel, type Tunnel } from '../link/client.ts'

@@ -1,7 +1,7 @@
 /**
  * The proxy process.
  *
- * Contract: argv[2] names a JSON file `{host, api, endpoints, lagMax?, pooling?, runtime?}` (control/config/proxy-config.ts). The proxy
+ * Contract: argv[2] names a JSON file `{host, api, endpoints, lagMax?, pooling?, runtime?}` (control/processes/proxy-config.ts). The proxy
  * receives the node states over HTTP from `api`. On the socket in argv[3] (control/ipc/channel.ts), it sends `ready` when
  * it is listening, and then its status every second. It exits with status 0 on SIGTERM or SIGINT, and with 1 if it
  * cannot listen.
@@ -10,9 +10,9 @@
  */
 import { dirname, join } from 'node:path'
 import { AllwriteError } from '../core/errors.ts'
-import { forwardCancel, serveCancels } from '../control/ipc/cancels.ts'
+import { forwardCancel, serveCancels } from '../control/control-socket/cancels.ts'
 import { openChannel } from '../control/ipc/channel.ts'
-import { readProxyConfig } from '../control/config/proxy-config.ts'
+import { readProxyConfig } from '../control/processes/proxy-config.ts'
 import { logLimitsOf } from '../control/logs/options.ts'
 import { startLogRotation } from '../postgres/index.ts'
 import { startProxy, type Proxy } from '../proxy/index.ts'

@@ -9,7 +9,7 @@ import pino from 'pino'
 import { serverLost, watchAgentErrors } from './agent-errors.ts'
 
 // The tier `testing` may not import from `control` statically.
-const { formatLogLine } = await import(new URL('../control/log-text.js', import.meta.url).href)
+const { formatLogLine } = await import(new URL('../control/logs/agent-text.js', import.meta.url).href)
 
 /** Creates a cluster directory, and a logger that writes to n1's log as an agent does. */
 const setUp = (context: TestContext, format = 'json') => {

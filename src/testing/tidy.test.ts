@@ -125,26 +125,36 @@ test('a tier imports only from the tiers before it', () => {
   deepEqual(wrong, [])
 })
 
-/** The modules of `src/node`. Each may import only from those before it (docs/design/README.md). */
-const nodeOrder =
-  `util status.ts contract.ts parser catalog statement capture apply recovery order server schema session
-  coordination replication api join feature.ts feature-api.ts features features.ts reservations database monitor node.ts start-node.ts saturation clients`.split(
-    /\s+/,
-  )
+/** The modules of two tiers. Each may import only from those before it (docs/design/README.md). */
+const moduleOrders = {
+  node: `util status.ts contract.ts parser catalog statement capture apply recovery order server schema session coordination
+    replication api join feature.ts feature-api.ts features features.ts reservations database monitor node.ts start-node.ts saturation
+    clients`,
+  control: `json.ts terminal.ts ipc model config events.ts data-dir logs http control-socket processes members registry migrations
+    upgrade regions peers disruption machines operations settings rotation recovery backups cluster-parts.ts remote-proxy
+    rds routes supervisor shell cli`,
+}
 
 const isProduct = ({ path, isTest }: Source): boolean => !isTest && !/(^|\/)testing\//.test(path)
 const targetsOf = ({ path, text }: Source): string[] => importsOf(text).map((name) => join(dirname(path), name))
 
-test('a module of the node imports only from the modules before it', () => {
-  const rankOf = (path: string): number => nodeOrder.indexOf(path.split('/')[1] ?? '')
-  const wrong = sources
-    .filter((source) => isProduct(source) && tierOf(source.path) === 'node')
-    .flatMap((source) =>
-      targetsOf(source)
-        .filter((target) => tierOf(target) === 'node' && (rankOf(target) < 0 || rankOf(target) > rankOf(source.path)))
-        .map((target) => `${source.path} imports ${target}`),
-    )
-  deepEqual(wrong, [])
+for (const [tier, order] of Object.entries(moduleOrders))
+  test(`a module of src/${tier} imports only from the modules before it`, () => {
+    const rankOf = (path: string): number => order.split(/\s+/).indexOf(path.split('/')[1] ?? '')
+    const wrong = sources
+      .filter((source) => isProduct(source) && tierOf(source.path) === tier)
+      .flatMap((source) =>
+        targetsOf(source)
+          .filter((target) => tierOf(target) === tier && (rankOf(target) < 0 || rankOf(target) > rankOf(source.path)))
+          .map((target) => `${source.path} imports ${target}`),
+      )
+    deepEqual(wrong, [])
+  })
+
+test("the control plane's model uses no files, sockets, processes or timers", () => {
+  const effects = /from 'node:(?!crypto|util)|\b(?:setTimeout|setInterval|readJson|readJsonAs|writeJson)\(/
+  const model = sources.filter((source) => isProduct(source) && source.path.startsWith('control/model/'))
+  deepEqual([model.length > 0, model.filter(({ text }) => effects.test(text)).map(({ path }) => path)], [true, []])
 })
 
 test('only the list of features imports a feature', () => {
@@ -283,7 +293,7 @@ const renamers: Readonly<Record<string, string>> = {
   'control/data-dir/new-cluster.ts': 'moves complete files out of the staging directory',
   'control/data-dir/template.ts': 'publishes a directory',
   'control/machines/journal-etcd.ts': "moves etcd's directory",
-  'control/lineage/recovery.ts': "moves etcd's directory",
+  'control/recovery/recovery.ts': "moves etcd's directory",
   'control/regions/enter-epoch.ts': 'moves directories',
   'control/logs/forward.ts': 'saves cursors twice a second, which need not be durable',
   'journal/etcd/leave.ts': 'swaps directories',

@@ -80,7 +80,7 @@ export const forksBetween = (one: History, other: History): readonly Branch[] =>
 export const sharedUntil = (one: History, other: History): number =>
   Math.min(...forksBetween(one, other).map(({ after }) => after))
 
-/** Sorts the surviving history last. Within a generation, the order is the one in which machines adopt registries (control/regions/epochs.ts). */
+/** Sorts the surviving history last. Within a generation, the order is the one in which machines adopt registries (control/model/epochs.ts). */
 export const compareHistories = (one: History, other: History): number =>
   generationOf(one) - generationOf(other) ||
   (generationStart(one).recovery?.ms ?? 0) - (generationStart(other).recovery?.ms ?? 0) ||

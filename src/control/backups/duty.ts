@@ -6,8 +6,8 @@
 import { pause } from '../../journal/cancel.ts'
 import type { BackupPoint } from '../../backup/backup-state.ts'
 import { AllwriteError } from '../../core/errors.ts'
-import type { BackupFailure } from './election.ts'
-import { failureText } from './status.ts'
+import type { BackupFailure } from '../model/backup-election.ts'
+import { failureText } from '../model/backup-status.ts'
 import { runTask, type TaskKind, type TaskMessage, type TaskOptions } from './task.ts'
 
 /** The state that the tasks update. It outlasts them, so that the status still shows it on a standby machine. */

@@ -17,13 +17,13 @@ import {
   type BackupOptions,
 } from '../../backup/index.ts'
 import { AllwriteError } from '../../core/errors.ts'
-import { notRunningError } from '../cli/errors.ts'
-import { withCluster } from '../cli/running-cluster.ts'
+import { notRunningError } from '../processes/unattended.ts'
+import { withCluster } from './running-cluster.ts'
 import { pathsOf, readClusterFile } from '../data-dir/cluster-dir.ts'
-import { readRegistry } from '../machines/registry.ts'
-import { historyFrom } from '../lineage/stored.ts'
-import { currentEpoch, regionNames, regionOf } from '../regions/epochs.ts'
-import { readRegionState } from '../regions/local-state.ts'
+import { readRegistry } from '../data-dir/registry-file.ts'
+import { historyFrom } from '../data-dir/lineage-file.ts'
+import { currentEpoch, regionNames, regionOf } from '../model/epochs.ts'
+import { readRegionState } from '../data-dir/region-file.ts'
 
 export interface BackupRequest
   extends

@@ -5,7 +5,7 @@
  */
 import { archiveFile, openDestination, recordHistory, runSchedule } from '../../backup/index.ts'
 import { AllwriteError } from '../../core/errors.ts'
-import { createInterruptSignal } from '../cli/interrupt.ts'
+import { createInterruptSignal } from '../terminal.ts'
 import { followAndRecordRegion, recordOwnRegion, withBackupOptions, type BackupRequest } from './run.ts'
 import { stopMsMax, type TaskKind, type TaskMessage, type TaskSettings } from './task.ts'
 

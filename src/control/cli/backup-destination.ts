@@ -4,16 +4,11 @@
  * @module
  */
 import { Option, type Command } from 'commander'
-import type { Archive, DestinationOptions, RestoreTarget } from '../../backup/index.ts'
+import type { Archive, RestoreTarget } from '../../backup/index.ts'
 import { historyName } from '../../backup/history/history.ts'
-import { quoteShellWord } from '../../core/quote.ts'
 import { fieldsOf } from '../json.ts'
-import { printProgress } from './option.ts'
-
-export interface ArchiveSource extends DestinationOptions {
-  /** The history to read. If undefined, it is the surviving one. */
-  readonly history: string | undefined
-}
+import { printProgress } from '../terminal.ts'
+import type { ArchiveSource } from '../peers/destination.ts'
 
 /** Loads the backup module lazily, because most commands do not need it. */
 export const loadBackupModule = () => import('../../backup/index.ts')
@@ -48,16 +43,4 @@ export async function openArchiveAt(from: ArchiveSource, wanted?: RestoreTarget)
     requireNoDoubt(chosen, `add --history ${historyName(chosen.history)}, or specify a position or a time`)
   for (const notice of chosen.notices) printProgress(notice)
   return readArchive(chosen.destination)
-}
-
-/** Returns the command that creates `target` from a destination, for a hint. */
-export function formatRestoreCommand(
-  command: 'restore' | 'clone',
-  { where, keyFile, history }: ArchiveSource,
-  target: string,
-  { nodes, pgBin }: { readonly nodes?: number | undefined; readonly pgBin: string | undefined },
-): string {
-  const options = Object.entries({ from: where, to: target, 'key-file': keyFile, history, nodes, 'pg-bin': pgBin })
-  const words = options.flatMap(([name, value]) => (value === undefined ? [] : [`--${name}`, String(value)]))
-  return ['allwrite', command, ...words].map(quoteShellWord).join(' ')
 }

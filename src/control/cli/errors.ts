@@ -3,10 +3,8 @@
  *
  * @module
  */
-import { existsSync, realpathSync } from 'node:fs'
 import { AllwriteError } from '../../core/errors.ts'
 import { systemCode } from '../../postgres/index.ts'
-import { findRunningProcesses } from '../supervisor/unattended.ts'
 
 /**
  * 0: success. 1: failure. 2: usage error. 3: the cluster is down (the same code as in `pg_ctl status`). 4: a verification
@@ -27,13 +25,3 @@ export function formatCliError(thrown: unknown): string {
   if (thrown.hint !== undefined) lines.push(`HINT:  ${thrown.hint}`)
   return `${lines.join('\n')}\n`
 }
-
-/** Returns the error for a command that needs a running cluster and supervisor but found none. */
-export const notRunningError = (dir: string): AllwriteError =>
-  existsSync(dir) && findRunningProcesses(realpathSync(dir)) !== undefined
-    ? new AllwriteError('unavailable', `the cluster in "${dir}" is running without a supervisor`, {
-        hint: `Run "allwrite up --data ${dir}" to take over the running processes.`,
-      })
-    : new AllwriteError('unavailable', `no cluster is running in "${dir}"`, {
-        hint: `Start it with "allwrite up --data ${dir}".`,
-      })

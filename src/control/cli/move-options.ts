@@ -5,7 +5,7 @@
  */
 import { Option } from 'commander'
 import { parseDurationMs } from '../../core/duration.ts'
-import type { ControlRequest, MoveTerms } from '../ipc/control-server.ts'
+import type { ControlRequest, MoveTerms } from '../control-socket/server.ts'
 import { fieldsOf } from '../json.ts'
 import { checkedOption } from './option.ts'
 

@@ -11,8 +11,8 @@ import { errorTextOf } from '../../postgres/index.ts'
 import { pathsOf, readClusterFile } from '../data-dir/cluster-dir.ts'
 import { fieldsOf } from '../json.ts'
 import { appUser } from '../config/options.ts'
-import { findValidPassword } from '../config/password.ts'
-import { notRunningError } from './errors.ts'
+import { findValidPassword } from '../data-dir/password.ts'
+import { notRunningError } from '../processes/unattended.ts'
 import { readStatus } from './commands/status.ts'
 
 /**

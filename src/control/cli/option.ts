@@ -52,9 +52,6 @@ export const threadsOption = (): Option =>
 export const wordsOf = (value: unknown): readonly string[] =>
   Array.isArray(value) ? value.map(String) : typeof value === 'string' ? value.split(/\s+/) : []
 
-/** Prints one progress line of a long-running command to stderr. */
-export const printProgress = (text: string): void => void process.stderr.write(`· ${text}\n`)
-
 /** Formats the examples at the end of a help text. */
 export const examples = (...lines: readonly string[]): string =>
   `\nExamples:\n${lines.map((line) => `  ${line}`).join('\n')}\n`

@@ -5,7 +5,7 @@
  */
 import { Option } from 'commander'
 import { chooseDefaultBinaries } from '../../postgres/index.ts'
-import { printProgress } from './option.ts'
+import { printProgress } from '../terminal.ts'
 
 export const pgBinOption = (): Option =>
   new Option('--pg-bin <dir>', 'directory of the PostgreSQL binaries to use, as for "allwrite up"')

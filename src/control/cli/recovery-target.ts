@@ -9,7 +9,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import { position as toPosition } from '../../core/ids.ts'
 import type { Fields } from '../json.ts'
 import { checkedOption } from './option.ts'
-import { parseTime } from './time.ts'
+import { parseTime } from '../config/time.ts'
 
 /**
  * Returns the target options, which are mutually exclusive.

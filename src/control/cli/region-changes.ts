@@ -6,11 +6,12 @@
 import { resolve } from 'node:path'
 import type { Command } from 'commander'
 import { parseDuration, parseRegion } from '../config/options.ts'
-import { requestSupervisor } from '../ipc/control-client.ts'
+import { requestSupervisor } from '../control-socket/client.ts'
 import { fieldsOf } from '../json.ts'
-import type { RegionChange } from '../regions/requests.ts'
-import { notRunningError } from './errors.ts'
-import { dataOption, examples, printProgress } from './option.ts'
+import type { RegionChange } from '../model/region-requests.ts'
+import { notRunningError } from '../processes/unattended.ts'
+import { dataOption, examples } from './option.ts'
+import { printProgress } from '../terminal.ts'
 
 const request = async (options: unknown, change: RegionChange): Promise<void> => {
   const dir = String(fieldsOf(options)['data'])

@@ -25,16 +25,18 @@ import {
   type PeerOptions,
   type UpOptions,
 } from '../config/options.ts'
-import { parseRdsDeclaration } from '../rds/declaration.ts'
+import { parseRdsDeclaration } from '../config/rds-declaration.ts'
 import { readSecretFile } from '../config/option-files.ts'
 import { addStoredOptions, readStoredOptions, selectStoredOptions } from '../config/stored-options.ts'
 import { containsCluster } from '../data-dir/cluster-dir.ts'
 import type { Fields } from '../json.ts'
+import { withoutDeletedSettings } from '../migrations/stored-options.ts'
 import { parseLogDestination, parseLogRetention } from '../logs/options.ts'
-import { parseHost, resolveListen } from '../machines/address.ts'
+import { parseHost, resolveListen } from '../members/address.ts'
 import { parseRetention, readBackupSchedule, readRestoreOptions, resolveDestination } from '../backups/options.ts'
 import { withConfigFile } from './config-file.ts'
-import { addressOption, checkedOption, dataOption, printProgress, threadsOption, wordsOf } from './option.ts'
+import { addressOption, checkedOption, dataOption, threadsOption, wordsOf } from './option.ts'
+import { printProgress } from '../terminal.ts'
 import {
   endpointOption,
   endpointsOf,
@@ -267,7 +269,11 @@ export const withRunOptions = (command: Command): Command =>
 export function readStartOptions(given: Fields): UpOptions {
   const dir = typeof given['data'] === 'string' ? given['data'] : defaults.dir
   const forgotten = wordsOf(given['forget']).flatMap((word) => word.match(/[^,]+/g) ?? [])
-  const { fields, added } = addStoredOptions(given, containsCluster(dir) ? readStoredOptions(dir) : {}, forgotten)
+  const { fields, added } = addStoredOptions(
+    given,
+    containsCluster(dir) ? withoutDeletedSettings(readStoredOptions(dir)) : {},
+    forgotten,
+  )
   if (added.length > 0)
     printProgress(`keeping --${added.join(', --')} from the previous start; to turn one off, add --forget NAME`)
   const options = readRunOptions(fields)

@@ -11,7 +11,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import type { EndpointSpec } from '../../proxy/index.ts'
 import { validatePoolSettings, settingFromText, type PoolSettings } from '../../proxy/pool/settings.ts'
 import { threadsMax } from '../../threads/count.ts'
-import type { RdsDeclaration } from '../rds/declaration.ts'
+import type { RdsDeclaration } from './rds-declaration.ts'
 import type { StoredOptions } from './stored-options.ts'
 
 /**

@@ -8,7 +8,6 @@ import { join } from 'node:path'
 import * as v from 'valibot'
 import { AllwriteError } from '../../core/errors.ts'
 import { readJsonAs, writeJson, type Fields } from '../json.ts'
-import { withoutDeletedSettings } from '../migrations/stored-options.ts'
 
 /** Each stored option, and the option without which it has no meaning. */
 const prerequisites: Readonly<Record<string, string | undefined>> = {
@@ -40,8 +39,7 @@ const attributeOf = (name: string): string => name.replaceAll(/-(.)/g, (_, lette
 /** An empty environment variable counts as unset. */
 const isSet = (value: unknown): boolean => value !== undefined && value !== null && value !== ''
 
-export const readStoredOptions = (dir: string): StoredOptions =>
-  withoutDeletedSettings(readJsonAs(schema, fileOf(dir)) ?? {})
+export const readStoredOptions = (dir: string): StoredOptions => readJsonAs(schema, fileOf(dir)) ?? {}
 
 export function writeStoredOptions(dir: string, options: StoredOptions): void {
   if (JSON.stringify(options) !== JSON.stringify(readStoredOptions(dir))) writeJson(fileOf(dir), options)

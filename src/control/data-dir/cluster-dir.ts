@@ -7,10 +7,10 @@
  *     DIR/pg_hba.conf, DIR/root.crt   optional user files: client authentication rules and trusted CAs
  *     DIR/postgresql.conf             optional user file: initial settings for all servers
  *     DIR/aws.json                    optional user file: policies for S3, Lambda and AWS identities
- *     DIR/region.json    the epoch that this machine is in (regions/local-state.ts)
- *     DIR/lineage.json   the cluster's ID and generation (lineage/stored.ts)
- *     DIR/version-hold   exists while the cluster version is held (upgrade/hold-file.ts)
- *     DIR/lost/          journal entries that a regional failover lost (regions/lost-directory.ts)
+ *     DIR/region.json    the epoch that this machine is in (data-dir/region-file.ts)
+ *     DIR/lineage.json   the cluster's ID and generation (data-dir/lineage-file.ts)
+ *     DIR/version-hold   exists while the cluster version is held (data-dir/hold-file.ts)
+ *     DIR/lost/          journal entries that a regional failover lost (data-dir/lost-directory.ts)
  *     DIR/removed/       directories of removed nodes and machines: never read again, and the user may delete them
  *
  * A node number is never reused, because it stays in the node's journal records and in the transaction IDs in other
@@ -43,10 +43,10 @@ import {
   portMax,
 } from '../config/options.ts'
 import { encodePassword } from '../config/url-password.ts'
-import { readRegistry } from '../machines/registry.ts'
-import { defaultRegion, regionOf } from '../regions/epochs.ts'
-import { requireSupportedVersion } from '../upgrade/releases.ts'
-import { unrecordedVersion } from '../upgrade/version-record.ts'
+import { readRegistry } from './registry-file.ts'
+import { defaultRegion, regionOf } from '../model/epochs.ts'
+import { requireSupportedVersion } from '../model/releases.ts'
+import { unrecordedVersion } from '../model/version-record.ts'
 
 export interface ClusterFile {
   /** The cluster version that a release must support to open the directory. See {@link storedVersionOf}. */

@@ -12,7 +12,7 @@
  * @module
  */
 import { AllwriteError } from '../../core/errors.ts'
-import type { Disruption } from '../status.ts'
+import type { Disruption } from '../model/status.ts'
 import type { MachineView, View } from './view.ts'
 
 export interface DisruptionLeaseOptions {

@@ -5,8 +5,8 @@
  */
 import { randomUUID } from 'node:crypto'
 import { setTimeout as delay } from 'node:timers/promises'
-import { machineName } from '../machines/credentials.ts'
-import type { RemoteMachine } from '../machines/remote-machine.ts'
+import { machineName } from '../members/credentials.ts'
+import type { RemoteMachine } from '../members/remote-machine.ts'
 import { DisruptionLease } from './lease.ts'
 import { StopCoordinator } from './stop.ts'
 import type { MachineView } from './view.ts'

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { setImmediate as nextTick } from 'node:timers/promises'
-import type { NodeStatus } from '../status.ts'
+import type { NodeStatus } from '../model/status.ts'
 import { DisruptionLease } from './lease.ts'
 import { attemptsWithoutQuorumMax, StopCoordinator } from './stop.ts'
 import type { MachineView } from './view.ts'

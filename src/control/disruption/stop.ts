@@ -5,8 +5,8 @@
  * @module
  */
 import { AllwriteError } from '../../core/errors.ts'
-import type { ProgressCallback } from '../ipc/control-server.ts'
-import { missingQuorum } from '../machines/quorum.ts'
+import type { ProgressCallback } from '../control-socket/server.ts'
+import { missingQuorum } from '../model/quorum.ts'
 import { BusyError, type DisruptionLease, type DisruptionLeaseOptions } from './lease.ts'
 import { whyMachineIsNeeded } from './view.ts'
 

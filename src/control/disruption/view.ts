@@ -4,10 +4,10 @@
  * @module
  */
 import { voterCountFor } from '../../etcd/membership-plan.ts'
-import { isReady } from '../http/health.ts'
-import { inRegionOfEtcd, missingQuorum } from '../machines/quorum.ts'
-import type { ClusterStatus, NodeStatus } from '../status.ts'
-import { wouldServe } from '../supervisor/node-report.ts'
+import { isReady } from '../model/health.ts'
+import { inRegionOfEtcd, missingQuorum } from '../model/quorum.ts'
+import type { ClusterStatus, NodeStatus } from '../model/status.ts'
+import { wouldServe } from '../model/node-report.ts'
 
 export type MachineView = Pick<
   ClusterStatus,

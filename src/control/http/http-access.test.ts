@@ -8,10 +8,10 @@ import { test } from 'node:test'
 import { promisify } from 'node:util'
 import { readFirstPacket } from '../../proxy/first-packet.ts'
 import { emptyView } from '../../proxy/view.ts'
-import { serveClusterApi } from './cluster-api.ts'
-import { createNodeApi, type NodeApiOptions } from './node-api.ts'
+import { serveClusterApi } from '../routes/cluster-api.ts'
+import { createNodeApi, type NodeApiOptions } from '../routes/node-api.ts'
 import { findOwnerInTable, holdsSocket } from './socket-owner.ts'
-import { downStatus } from '../status.ts'
+import { downStatus } from '../data-dir/down-status.ts'
 
 const token = 'the-token'
 const bearer = `Authorization: Bearer ${token}`

@@ -14,7 +14,7 @@
 import { chmodSync, existsSync, rmSync } from 'node:fs'
 import { connect, createServer, type Socket } from 'node:net'
 import { join } from 'node:path'
-import { createInterface } from 'node:readline'
+import { jsonLine, readJsonLines } from './json-lines.ts'
 import { parseChildMessage, parseParentMessage, type ChildMessage, type ParentMessage } from './messages.ts'
 
 export interface Channel {
@@ -44,7 +44,7 @@ export const openChannel = async ({ path, dir, onMessage }: ChannelOptions): Pro
   const latest = new Map<ChildMessage['type'], string>()
   const listeners = new Set<Socket>()
   const send = (message: ChildMessage): void => {
-    const line = lineOf(message)
+    const line = jsonLine(message)
     latest.delete(message.type)
     // Start-up progress is obsolete once the process is ready.
     if (message.type === 'ready') latest.delete('progress')
@@ -66,13 +66,13 @@ export const openChannel = async ({ path, dir, onMessage }: ChannelOptions): Pro
       listeners.delete(socket)
       if (endsWithIt) end()
     })
-    readLines(socket, (value) => {
+    readJsonLines(socket, (value) => {
       const message = parseParentMessage(value)
       if (message?.type === 'leave') endsWithIt = true
       else if (message !== undefined) onMessage?.(message)
     })
     for (const line of latest.values()) socket.write(line)
-    socket.write(lineOf({ type: 'here' }))
+    socket.write(jsonLine({ type: 'here' }))
     onReceived()
   })
   // Remove the socket that a killed predecessor may have left.
@@ -118,7 +118,7 @@ export const connectToProcess = (path: string, onMessage: (message: ChildMessage
     socket = opened
     closed = new Promise((resolve) => void opened.once('close', () => resolve()))
     opened.on('error', () => undefined)
-    readLines(opened, (value) => {
+    readJsonLines(opened, (value) => {
       const message = parseChildMessage(value)
       if (message !== undefined && !isOver) onMessage(message)
     })
@@ -130,7 +130,7 @@ export const connectToProcess = (path: string, onMessage: (message: ChildMessage
   return {
     send(message) {
       if (socket?.readyState !== 'open') return false
-      socket.write(lineOf(message))
+      socket.write(jsonLine(message))
       return true
     },
     get closed() {
@@ -142,19 +142,4 @@ export const connectToProcess = (path: string, onMessage: (message: ChildMessage
       socket?.destroy()
     },
   }
-}
-
-const lineOf = (message: ChildMessage | ParentMessage): string => `${JSON.stringify(message)}\n`
-
-const readLines = (socket: Socket, onValue: (value: unknown) => void): void => {
-  const lines = createInterface({ input: socket })
-  // readline re-emits the socket's errors, which are already handled.
-  lines.on('error', () => undefined)
-  lines.on('line', (line) => {
-    try {
-      onValue(JSON.parse(line))
-    } catch {
-      socket.destroy()
-    }
-  })
 }

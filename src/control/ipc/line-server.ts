@@ -8,6 +8,7 @@ import { chmodSync, rmSync } from 'node:fs'
 import { createServer, type Socket } from 'node:net'
 import { AllwriteError } from '../../core/errors.ts'
 import { fieldsOf, type Fields } from '../json.ts'
+import { jsonLine, readJsonLines } from './json-lines.ts'
 
 export interface LineError {
   readonly message: string
@@ -57,26 +58,24 @@ export async function serveLines(path: string, answer: LineHandler): Promise<Asy
 }
 
 function answerLine(socket: Socket, answer: LineHandler): void {
-  let text = ''
-  socket.setEncoding('utf8')
   const gone = new Promise<void>((resolve) => void socket.once('close', () => resolve()))
-  const onData = (chunk: string): void => {
-    text += chunk
-    const end = text.indexOf('\n')
-    if (end < 0 && text.length <= requestBytesMax) return
-    socket.off('data', onData).resume()
-    const line = text.slice(0, Math.max(end, 0))
-    const format = (value: object) => `${JSON.stringify(value)}\n`
-    const send = (value: object) =>
-      void (socket.writable && socket.writableLength < unreadBytesMax && socket.write(format(value)))
-    void settled(line, answer, { send, gone }).then((result) => socket.end(format(result)))
+  const send = (value: object) =>
+    void (socket.writable && socket.writableLength < unreadBytesMax && socket.write(jsonLine(value)))
+  let isAnswering = false
+  const respond = async (result: () => Promise<object>): Promise<void> => {
+    if (isAnswering) return
+    isAnswering = true
+    socket.end(jsonLine(await settled(result)))
   }
-  socket.on('data', onData)
+  readJsonLines(socket, (request) => void respond(() => answer(fieldsOf(request), { send, gone })), {
+    lengthMax: requestBytesMax,
+    onError: (error) => void respond(() => Promise.reject(error)),
+  })
 }
 
-async function settled(line: string, answer: LineHandler, client: LineClient): Promise<object> {
+async function settled(result: () => Promise<object>): Promise<object> {
   try {
-    return { ok: true, ...(await answer(fieldsOf(JSON.parse(line)), client)) }
+    return { ok: true, ...(await result()) }
   } catch (thrown) {
     const { message, detail, hint } = AllwriteError.from(thrown)
     const error: LineError = {

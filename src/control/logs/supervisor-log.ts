@@ -7,7 +7,7 @@ import { appendFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { rotateLog } from '../../postgres/index.ts'
 import type { SupervisorEvent } from '../events.ts'
-import { formatNodeState } from '../status.ts'
+import { formatNodeState } from '../model/status.ts'
 import { logLimitsOf } from './options.ts'
 
 /** While the disk does not respond, further lines are dropped. */

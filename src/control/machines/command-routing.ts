@@ -5,8 +5,8 @@
  * @module
  */
 import type { DisruptionLease } from '../disruption/lease.ts'
-import type { Command, ControlTarget, ProgressCallback } from '../ipc/control-server.ts'
-import { machineName } from './credentials.ts'
+import type { Command, ControlTarget, ProgressCallback } from '../control-socket/server.ts'
+import { machineName } from '../members/credentials.ts'
 import type { Machines } from './machines.ts'
 
 export const createCommandRouter = (

@@ -9,21 +9,27 @@ import { readIdentity } from '../../journal/regions/history.ts'
 import { fingerprintOf } from '../../trust/certificates.ts'
 import { parseRegion } from '../config/options.ts'
 import { ownEtcd, pathsOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
-import type { ProgressCallback } from '../ipc/control-server.ts'
+import type { ProgressCallback } from '../control-socket/server.ts'
 import { fieldsOf, type Fields } from '../json.ts'
 import type { Declaration } from '../peers/declaration.ts'
-import { answerProbe, isProbe } from '../peers/probe.ts'
-import { currentEpoch, regionNames } from '../regions/epochs.ts'
-import { requireNoRotation } from '../rotation/record.ts'
-import { requireJoinerVersion } from '../upgrade/releases.ts'
-import { recordOf, requiredVersion } from '../upgrade/version-record.ts'
-import { addressKey } from './address.ts'
-import { admitMachine, machinesReplacedBy, portableJournal, readUserConfigFiles, type Admission } from './admission.ts'
-import { machineName, readAuthority } from './credentials.ts'
-import type { RegistryCache } from './registry-cache.ts'
-import { removedMachines, type MachineEntry, type Registry } from './registry.ts'
-import { checkToken } from './token.ts'
-import { readLineage } from '../lineage/stored.ts'
+import { answerProbe, isProbe } from '../members/probe.ts'
+import { currentEpoch, regionNames } from '../model/epochs.ts'
+import { requireNoRotation } from '../registry/rotation-record.ts'
+import { requireJoinerVersion } from '../model/releases.ts'
+import { recordOf, requiredVersion } from '../model/version-record.ts'
+import { addressKey } from '../members/address.ts'
+import {
+  admitMachine,
+  machinesReplacedBy,
+  portableJournal,
+  readUserConfigFiles,
+  type Admission,
+} from '../members/admission.ts'
+import { machineName, readAuthority } from '../members/credentials.ts'
+import type { RegistryCache } from '../registry/registry-cache.ts'
+import { removedMachines, type MachineEntry, type Registry } from '../model/registry.ts'
+import { checkToken } from '../members/token.ts'
+import { readLineage } from '../data-dir/lineage-file.ts'
 
 export interface JoinHandlerOptions {
   readonly cluster: OpenClusterDir

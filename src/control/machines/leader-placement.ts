@@ -7,7 +7,7 @@
  *
  * @module
  */
-import type { Registry } from './registry.ts'
+import type { Registry } from '../model/registry.ts'
 
 /**
  * @param candidates the live machines that have a voting member

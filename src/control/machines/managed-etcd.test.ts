@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { createManagedEtcd } from './managed-etcd.ts'
-import type { Registry } from './registry.ts'
+import type { Registry } from '../model/registry.ts'
 
 test('a removed machine can read the state of the members while it stops, but gets no address for its journal', () => {
   const registry: Registry = {

@@ -4,9 +4,9 @@
  * @module
  */
 import type { DestinationOptions } from '../../backup/index.ts'
-import type { Child } from '../supervisor/child.ts'
+import type { Child } from '../processes/child.ts'
 import type { OpenClusterDir } from '../data-dir/cluster-dir.ts'
-import type { ProgressCallback } from '../ipc/control-server.ts'
+import type { ProgressCallback } from '../control-socket/server.ts'
 import type { PeerOptions } from '../config/options.ts'
 import type { LocalProcesses } from '../regions/controller.ts'
 import type { ClusterVersionOptions } from '../upgrade/cluster-version.ts'

@@ -5,15 +5,15 @@
  */
 import { clusterVersions } from '../../core/cluster-version.ts'
 import { urlsOf } from '../data-dir/cluster-dir.ts'
-import type { NodeReport } from '../supervisor/node-report.ts'
+import type { NodeReport } from '../model/node-report.ts'
 import { socketsIn } from '../data-dir/socket-dir.ts'
-import { regionOf } from '../regions/index.ts'
+import { regionOf } from '../model/regions.ts'
 import type { OpenRegions } from '../regions/open.ts'
 import type { ClusterVersion } from '../upgrade/cluster-version.ts'
 import { Reachability } from './reachability.ts'
-import type { RegistryCache } from './registry-cache.ts'
-import { followMachine, type RemoteMachine } from './remote-machine.ts'
-import { holdersOf } from './registry.ts'
+import type { RegistryCache } from '../registry/registry-cache.ts'
+import { followMachine, type RemoteMachine } from '../members/remote-machine.ts'
+import { holdersOf } from '../model/registry.ts'
 import type { MachinesOptions } from './options.ts'
 
 export class OtherMachines {

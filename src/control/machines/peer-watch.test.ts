@@ -4,9 +4,9 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { unforkedHistory } from '../../backup/history/history.ts'
-import { tellDestination } from '../lineage/destination.ts'
-import { withRecovery } from '../lineage/lineage.ts'
-import { writeLineage } from '../lineage/stored.ts'
+import { tellDestination } from '../peers/destination.ts'
+import { withRecovery } from '../model/lineage.ts'
+import { writeLineage } from '../data-dir/lineage-file.ts'
 import { PeerWatch } from './peer-watch.ts'
 
 const recovered = (identity: string, generation: number) =>

@@ -1,28 +1,28 @@
 /**
  * Finds out whether this machine may serve. It asks the other machines whether it was removed, whether a recovery has
- * superseded it, and whether they hold another cluster (lineage/survey.ts). It also asks the backup destination.
+ * superseded it, and whether they hold another cluster (members/survey.ts). It also asks the backup destination.
  *
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import { acceptedSecrets } from '../../core/secrets.ts'
-import { askDestination, isStillWritten, tellDestination } from '../lineage/destination.ts'
-import { areRivals, descendsFrom, relationOf, type Lineage } from '../lineage/lineage.ts'
+import { askDestination, isStillWritten, tellDestination } from '../peers/destination.ts'
+import { areRivals, descendsFrom, relationOf, type Lineage } from '../model/lineage.ts'
 import {
   readLaterGeneration,
   readLineage,
   recordLaterGeneration,
   settleLineage,
   supersededError,
-} from '../lineage/stored.ts'
-import { differentClustersError, survey, type Survey } from '../lineage/survey.ts'
+} from '../data-dir/lineage-file.ts'
+import { differentClustersError, survey, type Survey } from '../members/survey.ts'
 import type { PeerList } from '../peers/declaration.ts'
-import { probeAll } from '../peers/probe.ts'
-import { addressKey } from './address.ts'
-import type { RegistryCache } from './registry-cache.ts'
-import { withoutMachine } from './registry.ts'
-import { askForRevocation, removedError } from './revocation.ts'
+import { probeAll } from '../members/probe.ts'
+import { addressKey } from '../members/address.ts'
+import type { RegistryCache } from '../registry/registry-cache.ts'
+import { withoutMachine } from '../model/registry.ts'
+import { askForRevocation, removedError } from '../members/revocation.ts'
 import type { MachinesOptions } from './options.ts'
 import type { OtherMachines } from './other-machines.ts'
 import { ownDataState } from '../data-dir/data-state.ts'

@@ -9,7 +9,7 @@
  * @module
  */
 import { goneMsMin, unreachableMsMax } from '../../liveness/silence.ts'
-import type { RemoteMachine } from './remote-machine.ts'
+import type { RemoteMachine } from '../members/remote-machine.ts'
 
 export type Peer = Pick<RemoteMachine, 'isOutOfReach' | 'unansweredMs' | 'unanswered'> & {
   readonly entry: { readonly machine: number }

@@ -3,8 +3,8 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
-import { hasHoldFile } from '../upgrade/hold-file.ts'
-import type { VersionRecord } from '../upgrade/version-record.ts'
+import { hasHoldFile } from '../data-dir/hold-file.ts'
+import type { VersionRecord } from '../model/version-record.ts'
 import { requireUpgradedPeers, riseToOldestVersion, type VersionMigration } from './cluster-version.ts'
 
 /** Returns two machines that share a registry. Each sees the other as `peer` describes it. */

@@ -1,7 +1,7 @@
 /**
  * Raises a stopped cluster of a release before 0.5.0 to the oldest supported version, before its nodes start (ADR 84).
  *
- * Several machines use the usual protocol (upgrade/version-record.ts), so none that could still start its old release is left
+ * Several machines use the usual protocol (model/version-record.ts), so none that could still start its old release is left
  * behind. They offer the version as soon as their supervisors run, and a hold applies only to the versions above it.
  *
  * @module
@@ -10,14 +10,14 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { oldestClusterVersion } from '../../core/cluster-version.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { storedVersionOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
-import type { ProgressCallback } from '../ipc/control-server.ts'
-import { machineName } from '../machines/credentials.ts'
-import type { RegistryCache } from '../machines/registry-cache.ts'
-import type { Registry } from '../machines/registry.ts'
-import type { RemoteMachine } from '../machines/remote-machine.ts'
-import { writeHoldFile } from '../upgrade/hold-file.ts'
-import { requireCompatibleProcess, requireSupportedVersion } from '../upgrade/releases.ts'
-import { advance, recordOf, requiredVersion, unhold, type VersionRecord } from '../upgrade/version-record.ts'
+import type { ProgressCallback } from '../control-socket/server.ts'
+import { machineName } from '../members/credentials.ts'
+import type { RegistryCache } from '../registry/registry-cache.ts'
+import type { Registry } from '../model/registry.ts'
+import type { RemoteMachine } from '../members/remote-machine.ts'
+import { writeHoldFile } from '../data-dir/hold-file.ts'
+import { requireCompatibleProcess, requireSupportedVersion } from '../model/releases.ts'
+import { advance, recordOf, requiredVersion, unhold, type VersionRecord } from '../model/version-record.ts'
 
 export interface VersionMigration {
   readonly cluster: OpenClusterDir

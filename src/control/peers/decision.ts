@@ -14,9 +14,9 @@
  *
  * @module
  */
-import { supersededText } from '../lineage/lineage.ts'
-import { relationOfPeer } from '../lineage/survey.ts'
-import type { PeerState, ProbeResult } from './probe.ts'
+import { supersededText } from '../model/lineage.ts'
+import { relationOfPeer } from '../members/survey.ts'
+import type { PeerState, ProbeResult } from '../members/probe.ts'
 
 export type OwnState = Exclude<PeerState, { kind: 'member' }>
 

@@ -8,7 +8,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import type { Address } from '../../link/guest.ts'
 import { readOptionFile, readSecretFile } from '../config/option-files.ts'
 import type { PeerOptions } from '../config/options.ts'
-import { addressKey, parseAddress, resolvesToThisMachine } from '../machines/address.ts'
+import { addressKey, parseAddress, resolvesToThisMachine } from '../members/address.ts'
 
 export interface Declaration {
   /** The link addresses of all machines. If no machine has data, the first creates the cluster. */

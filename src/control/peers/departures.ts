@@ -7,10 +7,10 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
-import type { ProgressCallback } from '../ipc/control-server.ts'
-import { addressKey } from '../machines/address.ts'
-import { machineName } from '../machines/credentials.ts'
-import type { MachineEntry } from '../machines/registry.ts'
+import type { ProgressCallback } from '../control-socket/server.ts'
+import { addressKey } from '../members/address.ts'
+import { machineName } from '../members/credentials.ts'
+import type { MachineEntry } from '../model/registry.ts'
 
 export interface MachineView {
   readonly entry: MachineEntry

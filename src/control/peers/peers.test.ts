@@ -4,12 +4,12 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { setMachineAside } from '../data-dir/cluster-dir.ts'
-import { admitMachine } from '../machines/admission.ts'
-import type { MachineEntry, Registry } from '../machines/registry.ts'
+import { admitMachine } from '../members/admission.ts'
+import type { MachineEntry, Registry } from '../model/registry.ts'
 import { decide, type OwnState } from './decision.ts'
 import { findSelf, parsePeers, readDeclaration } from './declaration.ts'
 import { nextDeparture, unlistedGraceMs, type MachineView } from './departures.ts'
-import type { ProbeResult } from './probe.ts'
+import type { ProbeResult } from '../members/probe.ts'
 
 const peers = ['a:1', 'b:1', 'c:1']
 const stateOf = (self: string, kind: OwnState['kind'] = 'empty', list = peers): OwnState => ({

@@ -9,10 +9,10 @@ import { serveLink, type LinkOptions } from '../../link/server.ts'
 import { issueCertificate, makeAuthority } from '../../trust/certificates.ts'
 import { endpointPorts, type UpOptions } from '../config/options.ts'
 import { openSocketDir, removeSocketDir, socketsIn } from '../data-dir/socket-dir.ts'
-import { serveWaiting } from '../http/waiting.ts'
+import { serveWaiting } from './waiting-routes.ts'
 import { serveLines, type LineHandler } from '../ipc/line-server.ts'
-import { listenAddressFor } from '../machines/address.ts'
-import { serviceNames } from '../machines/link-config.ts'
+import { listenAddressFor } from '../members/address.ts'
+import { serviceNames } from '../members/link-config.ts'
 
 /** Handles `stop`. Every other command fails with the reason for the wait. */
 const answerCommands =

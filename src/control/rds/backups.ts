@@ -15,7 +15,7 @@ import { fieldsOf } from '../json.ts'
 import { ownMachine, type RdsHost } from './host.ts'
 import type { RdsRequest } from './request.ts'
 import { RdsError } from './protocol/errors.ts'
-import type { SnapshotRecord } from './state.ts'
+import type { SnapshotRecord } from '../model/rds-state.ts'
 
 /** @throws RdsError if this machine has no destination */
 export function requireDestination({ options }: RdsHost): string {

@@ -6,10 +6,10 @@
 import type { ClusterView, ProxyStatus } from '../../proxy/index.ts'
 import type { UpOptions } from '../config/options.ts'
 import type { ClusterDir } from '../data-dir/cluster-dir.ts'
-import type { ControlTarget } from '../ipc/control-server.ts'
+import type { ControlTarget } from '../control-socket/server.ts'
 import type { Machines } from '../machines/machines.ts'
-import type { Operations } from '../supervisor/operations.ts'
-import type { Programs } from '../supervisor/programs.ts'
+import type { Operations } from '../operations/operations.ts'
+import type { Programs } from '../processes/programs.ts'
 
 export interface RdsHost {
   readonly cluster: ClusterDir

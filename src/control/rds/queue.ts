@@ -10,7 +10,7 @@ import { takeSnapshot } from './backups.ts'
 import { ownMachine, type RdsHost } from './host.ts'
 import { errorText } from './protocol/errors.ts'
 import { callSql } from './sql.ts'
-import { emptyState, type Change, type RdsState } from './state.ts'
+import { emptyState, type Change, type RdsState } from '../model/rds-state.ts'
 
 /** The polling interval while another operation is running or the registry is unavailable, in ms. */
 const retryMs = 250

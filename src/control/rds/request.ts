@@ -6,14 +6,14 @@
 import { clusterResourceId } from '../../aws/cluster-access.ts'
 import { proxyKeys } from '../../login/proxy-token.ts'
 import { appUser, database, defaults } from '../config/options.ts'
-import type { ClusterStatus } from '../status.ts'
-import type { RdsDeclaration } from './declaration.ts'
+import type { ClusterStatus } from '../model/status.ts'
+import type { RdsDeclaration } from '../config/rds-declaration.ts'
 import { ownMachine, type RdsHost } from './host.ts'
 import { RdsError } from './protocol/errors.ts'
 import type { Parameters } from './protocol/parameters.ts'
 import type { XmlFields } from './protocol/xml.ts'
 import type { ServerFacts } from './server-facts.ts'
-import { emptyState, type Change, type RdsState } from './state.ts'
+import { emptyState, type Change, type RdsState } from '../model/rds-state.ts'
 
 /** The resource types, as they appear in ARNs. */
 export const resourceTypes = [

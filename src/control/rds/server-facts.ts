@@ -8,7 +8,7 @@ import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { locateBinaries, supportedMajor } from '../../postgres/binaries.ts'
 import { pathsOf } from '../data-dir/cluster-dir.ts'
-import { readLastPgBin } from '../supervisor/node-slot.ts'
+import { readLastPgBin } from '../processes/node-slot.ts'
 import type { RdsHost } from './host.ts'
 
 export interface ServerFacts {

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { emptyState, type RdsState } from './state.ts'
+import { emptyState, type RdsState } from '../model/rds-state.ts'
 import { guardTerraform } from './terraform-guard.ts'
 
 const call = (state: RdsState, action: string, run = (): string => 'done'): Promise<string> =>

@@ -14,12 +14,12 @@ import { nodeDisk } from '../../journal/file/disk.ts'
 import { changeIdentity, mayLackAppliedEntries, readIdentity, readLastPosition } from '../../journal/regions/history.ts'
 import { fsyncDirectorySync } from '../../wire/durable-file.ts'
 import { pathsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
-import type { ProgressCallback } from '../ipc/control-server.ts'
+import type { ProgressCallback } from '../control-socket/server.ts'
 import { readJson, writeJson } from '../json.ts'
-import type { Registry } from '../machines/registry.ts'
-import { currentEpoch } from './epochs.ts'
-import { lostPaths, lostRoot, type LostManifest } from './lost-directory.ts'
-import { findFork, type LocalState } from './protocol.ts'
+import type { Registry } from '../model/registry.ts'
+import { currentEpoch } from '../model/epochs.ts'
+import { lostPaths, lostRoot, type LostManifest } from '../data-dir/lost-directory.ts'
+import { findFork, type LocalState } from '../model/region-protocol.ts'
 
 export const convertHistory = async (
   cluster: ClusterDir,

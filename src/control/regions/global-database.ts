@@ -4,7 +4,7 @@
  *
  * @module
  */
-import type { ClusterStatus } from '../status.ts'
+import type { ClusterStatus } from '../model/status.ts'
 
 /**
  * @param region the only region of a cluster whose status lists none

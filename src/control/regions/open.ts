@@ -3,14 +3,14 @@
  *
  * @module
  */
-import type { ProgressCallback } from '../ipc/control-server.ts'
-import type { NodeReport } from '../supervisor/node-report.ts'
+import type { ProgressCallback } from '../control-socket/server.ts'
+import type { NodeReport } from '../model/node-report.ts'
 import { changeRegions } from './commands.ts'
 import { RegionController, type ControllerOptions } from './controller.ts'
-import { currentEpoch, regionOf } from './epochs.ts'
-import type { Regions } from './index.ts'
+import { currentEpoch, regionOf } from '../model/epochs.ts'
+import type { Regions } from '../model/regions.ts'
 import { RegionMonitor, type TimedReport } from './region-status.ts'
-import type { RegionChange } from './requests.ts'
+import type { RegionChange } from '../model/region-requests.ts'
 
 export interface OpenRegions extends Regions {
   readonly controller: RegionController

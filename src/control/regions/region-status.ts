@@ -3,9 +3,9 @@
  *
  * @module
  */
-import { currentEpoch, historyOf, regionNames, regionOf } from './epochs.ts'
-import type { RegionStatus } from './index.ts'
-import type { RegionReport } from './protocol.ts'
+import { currentEpoch, historyOf, regionNames, regionOf } from '../model/epochs.ts'
+import type { RegionStatus } from '../model/regions.ts'
+import type { RegionReport } from '../model/region-protocol.ts'
 
 export interface TimedReport {
   readonly machine: number

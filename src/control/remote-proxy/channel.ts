@@ -8,6 +8,7 @@ import * as v from 'valibot'
 import { AllwriteError } from '../../core/errors.ts'
 import { hungMsMax } from '../../liveness/silence.ts'
 import { afterSilence } from '../../liveness/timers.ts'
+import { jsonLine, readJsonLines } from '../ipc/json-lines.ts'
 
 /** Each handler validates its argument. If that of a notification throws, the channel closes. */
 export type Handlers = Readonly<Record<string, (body: unknown) => unknown>>
@@ -31,28 +32,13 @@ type Message = v.InferOutput<typeof messageSchema>
 /** Bounds a line, and the output that the other side has not read. The longest line contains pg_hba.conf and root.crt. */
 const bufferBytesMax = 4 * 1024 * 1024
 
-function readLines(stream: Socket, onLine: (line: string) => void): void {
-  let rest = ''
-  stream.setEncoding('utf8').on('data', (chunk: string) => {
-    const lines = (rest + chunk).split('\n')
-    rest = lines.pop() ?? ''
-    try {
-      if (rest.length > bufferBytesMax) throw new AllwriteError('protocol', 'the message is too long')
-      for (const line of lines) onLine(line)
-    } catch (thrown) {
-      stream.destroy(AllwriteError.from(thrown, 'protocol'))
-    }
-  })
-  stream.on('error', () => undefined).resume()
-}
-
 export function openChannel(stream: Socket, handlers: Handlers): Channel {
   const byMethod = new Map(Object.entries(handlers))
   const pending = new Map<number | undefined, (response: Message) => void>()
   let lastId = 0
   const send = (message: Message): void => {
     if (stream.writableLength > bufferBytesMax) stream.destroy()
-    else if (stream.writable) stream.write(`${JSON.stringify(message)}\n`)
+    else if (stream.writable) stream.write(jsonLine(message))
   }
   const respond = async (id: number, method: string, body: unknown): Promise<void> => {
     const handler = byMethod.get(method)
@@ -62,14 +48,19 @@ export function openChannel(stream: Socket, handlers: Handlers): Channel {
       send({ id, error: AllwriteError.from(thrown).message })
     }
   }
-  readLines(stream, (line) => {
-    const message = v.parse(messageSchema, JSON.parse(line))
+  const onMessage = (value: unknown): void => {
+    const message = v.parse(messageSchema, value)
     const { id, method, body } = message
     if (method === undefined) pending.get(id)?.(message)
     else if (id !== undefined) void respond(id, method, body)
     // A later release may send further notifications.
     else Promise.resolve(byMethod.get(method)?.(body)).catch(() => stream.destroy())
-  })
+  }
+  readJsonLines(
+    stream.on('error', () => undefined),
+    onMessage,
+    { lengthMax: bufferBytesMax },
+  )
   stream.once('close', () => pending.forEach((settle) => settle({ error: 'the connection was closed' })))
   return {
     notify: (method, body) => send({ method, body }),

@@ -17,7 +17,8 @@ import { afterSilence } from '../../liveness/timers.ts'
 import { createByteReader } from '../../login/byte-reader.ts'
 import { isSameSecret } from '../../wire/constant-time.ts'
 import { hmac, sha256, xor } from '../../wire/pgwire/scram.ts'
-import { clientKeyOf, verifierOf, type ProxyToken, type Verifier } from './token.ts'
+import { clientKeyOf, verifierOf, type ProxyToken } from './token.ts'
+import type { Verifier } from '../model/remote-proxies.ts'
 
 const requestSchema = v.object({
   /** Identifies the proxy's process. */

@@ -16,28 +16,9 @@
 import * as v from 'valibot'
 import { listOf, wholeNumber } from '../../core/json-schema.ts'
 import { viewSchema } from '../../proxy/view.ts'
-import { lineageSchema } from '../lineage/lineage.ts'
+import { lineageSchema } from '../model/lineage.ts'
 
 export const heartbeatEveryMs = 1_000
-
-/** `allwrite status` prints these texts. */
-const label = v.pipe(v.string(), v.regex(/^[ -~]{0,255}$/))
-
-export const heartbeatSchema = v.object({
-  host: label,
-  zone: v.optional(label),
-  release: label,
-  /** `waiting`, `ready` or `draining`. */
-  state: label,
-  clients: wholeNumber,
-})
-export type Heartbeat = v.InferOutput<typeof heartbeatSchema>
-
-/** What the link has established about a proxy. It precedes the proxy's own messages. */
-export const identitySchema = v.object({ instance: v.string(), token: v.string(), address: v.string() })
-
-/** A connected proxy, as `allwrite status` reports it. `token` is the token's name. */
-export type RemoteProxyStatus = Heartbeat & v.InferOutput<typeof identitySchema>
 
 export const loginSchema = v.object({
   /** See login/proxy-token.ts. */
@@ -84,6 +65,3 @@ export const reportSchema = v.object({
   view: viewSchema,
 })
 export type Report = v.InferOutput<typeof reportSchema>
-
-/** The secret is in hexadecimal. */
-export const cancelSchema = v.object({ pid: v.number(), secret: v.pipe(v.string(), v.maxLength(512)) })

@@ -7,24 +7,11 @@
 import { randomBytes } from 'node:crypto'
 import { AllwriteError } from '../../core/errors.ts'
 import { hmac, sha256 } from '../../wire/pgwire/scram.ts'
+import type { Verifier } from '../model/remote-proxies.ts'
 
 export interface ProxyToken {
   readonly name: string
   readonly secret: string
-}
-
-/** The keys are in hexadecimal. */
-export interface Verifier {
-  readonly name: string
-  readonly storedKey: string
-  readonly serverKey: string
-}
-
-/** The document that all machines share. */
-export interface StoredProxyTokens {
-  readonly verifiers: readonly Verifier[]
-  /** The stored key of the peer secret's token, if that is revoked. */
-  readonly revokedPeerKey?: string
 }
 
 /** The name of the token that is derived from the peer secret. */

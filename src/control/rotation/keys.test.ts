@@ -7,9 +7,9 @@ import { proxyKeys } from '../../login/proxy-token.ts'
 import { makeAuthority, splitCertificates } from '../../trust/certificates.ts'
 import { openClusterDir, readSecrets, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
 import { writeJson } from '../json.ts'
-import { issueMachineCertificate, readAuthority, readCredentials } from '../machines/credentials.ts'
+import { issueMachineCertificate, readAuthority, readCredentials } from '../members/credentials.ts'
 import { discardKeys, enterPhase, generateKeys, installKeys, rotationIdOf, storeKeys } from './keys.ts'
-import { phases } from './phases.ts'
+import { phases } from '../model/rotation-phases.ts'
 
 const open = (dir: string): OpenClusterDir =>
   openClusterDir(dir, { nodes: 1, basePort: undefined, fsync: undefined, journal: undefined })

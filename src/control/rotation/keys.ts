@@ -17,8 +17,8 @@ import { fsyncDirectorySync } from '../../wire/durable-file.ts'
 import { generateSecret, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
 import { publishHttpToken } from '../http/token-file.ts'
 import { readJsonAs, writeJson } from '../json.ts'
-import { readAuthority, writeAuthority } from '../machines/credentials.ts'
-import { isBefore, keysInPhase, phases, type Step } from './phases.ts'
+import { readAuthority, writeAuthority } from '../members/credentials.ts'
+import { isBefore, keysInPhase, phases, type Step } from '../model/rotation-phases.ts'
 
 export const keysSchema = v.object({
   secret: text,

@@ -13,13 +13,13 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import { parseAs } from '../../core/json-schema.ts'
-import type { ProgressCallback } from '../ipc/control-server.ts'
-import { machineName } from '../machines/credentials.ts'
+import type { ProgressCallback } from '../control-socket/server.ts'
+import { machineName } from '../members/credentials.ts'
 import { generateKeys, installKeys, keysSchema, rotationIdOf, storeKeys, type Keys } from './keys.ts'
 import { participate, type ParticipantOptions } from './participant.ts'
-import { begin, canBegin, describeRotation, isExposed, nextStep } from './phases.ts'
-import type { RotationRecord, RotationStatus } from './phases.ts'
-import { createRecordStore } from './record.ts'
+import { begin, canBegin, describeRotation, isExposed, nextStep } from '../model/rotation-phases.ts'
+import type { RotationRecord, RotationStatus } from '../model/rotation-phases.ts'
+import { createRecordStore } from '../registry/rotation-record.ts'
 
 export interface Rotation {
   /** Undefined if no rotation is in progress. */

@@ -7,13 +7,13 @@
 import { randomUUID } from 'node:crypto'
 import { AllwriteError } from '../../core/errors.ts'
 import { parseHba } from '../../wire/hba/rules.ts'
-import type { ProgressCallback } from '../ipc/control-server.ts'
-import { machineName } from '../machines/credentials.ts'
+import type { ProgressCallback } from '../control-socket/server.ts'
+import { machineName } from '../members/credentials.ts'
 import { requireKnownRules } from '../migrations/hba.ts'
 import { storedOf, validateHere, type SettingsHost } from './host.ts'
 import { readLocalText } from './local-files.ts'
-import { fileNames, revisionOf } from './messages.ts'
-import type { FileName, PerFile, SettingsRequest, StoredFile, StoredSettings } from './messages.ts'
+import { fileNames, revisionOf } from '../model/settings.ts'
+import type { FileName, PerFile, SettingsRequest, StoredFile, StoredSettings } from '../model/settings.ts'
 import { describeChanges, withSetting } from './text.ts'
 
 /** The limit on each file as JSON. Every machine reads the registry once a second, so it must stay small. */

@@ -8,11 +8,11 @@ import { locateBinaries, parseSettings, validateSettings } from '../../postgres/
 import type { UpOptions } from '../config/options.ts'
 import type { ClusterDir } from '../data-dir/cluster-dir.ts'
 import type { Machines } from '../machines/machines.ts'
-import type { Child } from '../supervisor/child.ts'
-import { wouldServe } from '../supervisor/node-report.ts'
-import { readLastPgBin, type NodeSlot } from '../supervisor/node-slot.ts'
-import type { Operations } from '../supervisor/operations.ts'
-import type { StoredSettings } from './messages.ts'
+import type { Child } from '../processes/child.ts'
+import { wouldServe } from '../model/node-report.ts'
+import { readLastPgBin, type NodeSlot } from '../processes/node-slot.ts'
+import type { Operations } from '../operations/operations.ts'
+import type { StoredSettings } from '../model/settings.ts'
 
 export interface SettingsHost {
   readonly cluster: ClusterDir

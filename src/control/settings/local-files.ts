@@ -15,7 +15,7 @@ import { readTextFile } from '../../wire/text-file.ts'
 import { readClusterFile } from '../data-dir/cluster-dir.ts'
 import { readJsonAs, writeJson } from '../json.ts'
 import { defaultHbaOfVersion5, knowsAllRules } from '../migrations/hba.ts'
-import type { FileName, FileReport, StoredFile, UnstoredName } from './messages.ts'
+import type { FileName, FileReport, StoredFile, UnstoredName } from '../model/settings.ts'
 import { defaultTexts, hashOf } from './text.ts'
 
 const installedSchema = v.record(v.string(), v.object({ id: v.string(), hash: v.string() }))

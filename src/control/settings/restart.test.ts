@@ -8,7 +8,7 @@ import { createTestDirectory } from '../../postgres/testing/test-directory.ts'
 import { pathsOf } from '../data-dir/cluster-dir.ts'
 import type { SettingsHost } from './host.ts'
 import { installFile } from './local-files.ts'
-import type { StoredSettings } from './messages.ts'
+import type { StoredSettings } from '../model/settings.ts'
 import { createSettingsRestart } from './restart.ts'
 import { configurationStatus } from './status.ts'
 

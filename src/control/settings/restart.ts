@@ -14,10 +14,10 @@ import { AllwriteError } from '../../core/errors.ts'
 import { parseSettings, readLastGoodSettings, readSettings } from '../../postgres/index.ts'
 import { pathsOf } from '../data-dir/cluster-dir.ts'
 import { unlessRefused } from '../disruption/lease.ts'
-import type { NodeSlot } from '../supervisor/node-slot.ts'
+import type { NodeSlot } from '../processes/node-slot.ts'
 import { describeError, isRunning, storedOf, type SettingsHost } from './host.ts'
 import { isInstalled } from './local-files.ts'
-import type { StoredSettings } from './messages.ts'
+import type { StoredSettings } from '../model/settings.ts'
 import { restartKeyOf } from './text.ts'
 
 export interface SettingsRestart {

@@ -3,8 +3,8 @@
  *
  * @module
  */
-import { fileNames, revisionOf, unstoredNames } from './messages.ts'
-import type { ConfigurationStatus, FileName, SettingsReport, StoredSettings, UnstoredName } from './messages.ts'
+import { fileNames, revisionOf, unstoredNames } from '../model/settings.ts'
+import type { ConfigurationStatus, FileName, SettingsReport, StoredSettings, UnstoredName } from '../model/settings.ts'
 
 export interface MachineView {
   /** Such as `m1`. */

@@ -8,7 +8,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import { parseSettings, rejectionReasonOf, requiresRestart, type Setting } from '../../postgres/index.ts'
 import { defaultHbaText } from '../../wire/hba/rules.ts'
 import { hbaLines } from '../../wire/hba/tokens.ts'
-import type { FileName } from './messages.ts'
+import type { FileName } from '../model/settings.ts'
 
 /** The meaning of a file that does not exist. */
 export const defaultTexts: Readonly<Record<FileName, string>> = { 'pg_hba.conf': defaultHbaText, 'postgresql.conf': '' }

@@ -3,16 +3,16 @@
  *
  * @module
  */
-import { createCpuMeter } from '../http/cpu-meter.ts'
+import { createCpuMeter } from '../routes/cpu-meter.ts'
 import { newerWriteNodes, noWriteNodes, type Assignment, type WriteNodes } from '../../core/write-nodes.ts'
 import { newerPin, type ClusterView, type Pin } from '../../proxy/index.ts'
 import { generationStart } from '../../backup/history/history.ts'
 import type { createClusterBackups } from '../backups/index.ts'
 import { urlsOf } from '../data-dir/cluster-dir.ts'
-import { clusterView } from '../http/cluster-view.ts'
-import type { ControlTarget } from '../ipc/control-server.ts'
-import { isReady } from '../http/health.ts'
-import { readMachineFiles, sampleMachine } from '../http/machine-sample.ts'
+import { clusterView } from '../routes/cluster-view.ts'
+import type { ControlTarget } from '../control-socket/server.ts'
+import { isReady } from '../model/health.ts'
+import { readMachineFiles, sampleMachine } from '../routes/machine-sample.ts'
 import {
   backupMetrics,
   clusterMetrics,
@@ -24,8 +24,8 @@ import {
   slotMetrics,
   verificationMetrics,
   versionMetrics,
-} from '../http/metrics.ts'
-import { machineName } from '../machines/credentials.ts'
+} from '../routes/metrics.ts'
+import { machineName } from '../members/credentials.ts'
 import {
   backtrackOf,
   lastPosition,
@@ -33,15 +33,15 @@ import {
   verificationOf,
   type MachineDetails,
   type NodeReport,
-} from './node-report.ts'
-import { instanceOfNode, runtimeConfigOf } from '../rds/state.ts'
+} from '../model/node-report.ts'
+import { instanceOfNode, runtimeConfigOf } from '../model/rds-state.ts'
 import type { RemoteProxies } from '../remote-proxy/machine/service.ts'
 import type { createClusterSettings } from '../settings/index.ts'
-import { lineageStatus, type ClusterStatus, type NodeStatus } from '../status.ts'
+import { lineageStatus, type ClusterStatus, type NodeStatus } from '../model/status.ts'
 import { ownDataState } from '../data-dir/data-state.ts'
-import { completeCopies } from '../machines/copies.ts'
+import { completeCopies } from '../model/copies.ts'
 import { Staleness } from './staleness.ts'
-import { allNodes, ownNodes, type LiveClusterParts } from './cluster-parts.ts'
+import { allNodes, ownNodes, type LiveClusterParts } from '../cluster-parts.ts'
 import { FailureDetector } from '../../liveness/failure-detector.ts'
 
 /** How long the state of this machine's files is reused, in ms. */

@@ -17,12 +17,12 @@ import type { ProxyStatus } from '../../proxy/index.ts'
 import { appUser, database, listenHost, nodePort, type UpOptions } from '../config/options.ts'
 import { ownEtcd, readSecrets, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import { socketsIn } from '../data-dir/socket-dir.ts'
-import type { ControlTarget, ProgressCallback } from '../ipc/control-server.ts'
-import { machineName } from '../machines/credentials.ts'
+import type { ControlTarget, ProgressCallback } from '../control-socket/server.ts'
+import { machineName } from '../members/credentials.ts'
 import type { Machines } from '../machines/machines.ts'
-import { quorumWarnings } from '../machines/quorum.ts'
-import type { ClusterStatus, MachineStatus } from '../status.ts'
-import { backtrackOf, type MachineDetails, type NodeReport } from './node-report.ts'
+import { quorumWarnings } from '../model/quorum.ts'
+import type { ClusterStatus, MachineStatus } from '../model/status.ts'
+import { backtrackOf, type MachineDetails, type NodeReport } from '../model/node-report.ts'
 
 export interface ConsoleClusterParts extends Pick<Cluster, 'rules' | 'auditLog'> {
   readonly cluster: ClusterDir

@@ -6,16 +6,16 @@
 import { existsSync } from 'node:fs'
 import { setImmediate as nextTick } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
-import { isReady } from '../http/health.ts'
-import { drainMs } from './operations.ts'
+import { isReady } from '../model/health.ts'
+import { drainMs } from '../operations/operations.ts'
 import { clearOperatorState } from '../data-dir/operator-state.ts'
 import { removeSocketDir } from '../data-dir/socket-dir.ts'
-import type { ClusterStatus } from '../status.ts'
+import type { ClusterStatus } from '../model/status.ts'
 import { requestKeptBinaries } from '../upgrade/kept-binaries.ts'
-import { checkSuccessor, type Successor } from '../upgrade/successor.ts'
-import { stopTimeoutsMs } from './stop-timeouts.ts'
-import { ownNodes, type LiveClusterParts } from './cluster-parts.ts'
-import type { ProgressCallback } from '../ipc/control-server.ts'
+import { checkSuccessor, type Successor } from '../control-socket/successor.ts'
+import { stopTimeoutsMs } from '../processes/stop-timeouts.ts'
+import { ownNodes, type LiveClusterParts } from '../cluster-parts.ts'
+import type { ProgressCallback } from '../control-socket/server.ts'
 
 interface Services {
   readonly stopBackups: () => Promise<void>

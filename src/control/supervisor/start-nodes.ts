@@ -11,7 +11,7 @@
  */
 import { AllwriteError } from '../../core/errors.ts'
 import type { Reporter } from '../events.ts'
-import type { NodeSlot } from './node-slot.ts'
+import type { NodeSlot } from '../processes/node-slot.ts'
 
 export interface StartNodesOptions {
   readonly isNew: boolean

@@ -11,7 +11,7 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { pathsOf, readClusterFile } from '../data-dir/cluster-dir.ts'
 import { readJson, writeJson } from '../json.ts'
-import { readLastPgBin } from '../supervisor/node-slot.ts'
+import { readLastPgBin } from '../processes/node-slot.ts'
 
 export interface NodeBinaries {
   /** For new nodes. If null, the binaries that Allwrite installs are used. */

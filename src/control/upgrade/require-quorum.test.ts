@@ -1,6 +1,6 @@
 import { deepEqual, rejects } from 'node:assert/strict'
 import { test } from 'node:test'
-import type { MachineStatus } from '../status.ts'
+import type { MachineStatus } from '../model/status.ts'
 import { requireQuorum } from './require-quorum.ts'
 
 const machine: MachineStatus = { id: 'm1', address: 'db1:15441', state: 'up', etcd: 'down' }

@@ -5,9 +5,9 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
-import type { ProgressCallback } from '../ipc/control-server.ts'
-import { missingQuorum } from '../machines/quorum.ts'
-import type { ClusterStatus } from '../status.ts'
+import type { ProgressCallback } from '../control-socket/server.ts'
+import { missingQuorum } from '../model/quorum.ts'
+import type { ClusterStatus } from '../model/status.ts'
 
 /** A quorum that has returned shows only after the next poll of etcd. Two polls take at most 30 s. */
 const defaultTiming = { waitMsMax: 30_000, everyMs: 500 }

@@ -2,7 +2,7 @@
  * Replaces this machine's running processes with those of the installed release, while the cluster keeps serving.
  *
  * The supervisor is replaced first. The new one adopts the other processes, and restarts them one at a time
- * (supervisor/rolling-restart.ts). If the upgrade is interrupted, running it again completes it.
+ * (operations/rolling-restart.ts). If the upgrade is interrupted, running it again completes it.
  *
  * @module
  */
@@ -10,11 +10,11 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import { processAlive } from '../../postgres/index.ts'
 import { readLockHolder } from '../data-dir/lock.ts'
-import { requestSupervisor, requestUpgrade } from '../ipc/control-client.ts'
-import type { ProgressCallback } from '../ipc/control-server.ts'
-import type { ClusterStatus } from '../status.ts'
+import { requestSupervisor, requestUpgrade } from '../control-socket/client.ts'
+import type { ProgressCallback } from '../control-socket/server.ts'
+import type { ClusterStatus } from '../model/status.ts'
 import { requireQuorum } from './require-quorum.ts'
-import type { Successor } from './successor.ts'
+import type { Successor } from '../control-socket/successor.ts'
 
 /** How long the directory may be without a supervisor before the start of the new one counts as failed, in ms. */
 const startWithinMsMax = 30_000

@@ -1,7 +1,7 @@
 /**
  * Serves a journal of any kind as a part of a cluster with regions. It adds three things, and none of them in a cluster
  * without regions:
- * - The status by which the supervisors coordinate a switchover or a failover (control/regions/protocol.ts).
+ * - The status by which the supervisors coordinate a switchover or a failover (control/model/region-protocol.ts).
  * - On the primary, requests to the secondary machines for their positions, which extend retention.
  * - The RPO bound. While it is exceeded, appends wait, and agents receive no entries, so that they acknowledge nothing.
  *

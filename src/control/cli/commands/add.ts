@@ -5,11 +5,12 @@
  */
 import type { Command } from 'commander'
 import { resolve } from 'node:path'
-import { requestSupervisor } from '../../ipc/control-client.ts'
+import { requestSupervisor } from '../../control-socket/client.ts'
 import { fieldsOf } from '../../json.ts'
 import { nodesMax, parseCount } from '../../config/options.ts'
-import { notRunningError } from '../errors.ts'
-import { checkedOption, dataOption, examples, printProgress } from '../option.ts'
+import { notRunningError } from '../../processes/unattended.ts'
+import { checkedOption, dataOption, examples } from '../option.ts'
+import { printProgress } from '../../terminal.ts'
 
 export function addAdd(program: Command): void {
   program

@@ -8,8 +8,9 @@ import type { Command } from 'commander'
 import { fieldsOf } from '../../json.ts'
 import { database } from '../../config/options.ts'
 import { withNode } from '../node-client.ts'
-import { checkedOption, dataOption, examples, printProgress } from '../option.ts'
-import { parseKnownTime } from '../time.ts'
+import { checkedOption, dataOption, examples } from '../option.ts'
+import { printProgress } from '../../terminal.ts'
+import { parseKnownTime } from '../../config/time.ts'
 
 type Row = Readonly<Record<string, unknown>>
 

@@ -9,7 +9,8 @@ import type { Archive } from '../../../backup/index.ts'
 import { AllwriteError } from '../../../core/errors.ts'
 import { fieldsOf } from '../../json.ts'
 import { defaults, parseRate } from '../../config/options.ts'
-import { checkedOption, dataOption, examples, printProgress } from '../option.ts'
+import { checkedOption, dataOption, examples } from '../option.ts'
+import { printProgress, createInterruptSignal } from '../../terminal.ts'
 import {
   openArchiveAt,
   loadBackupModule,
@@ -18,7 +19,6 @@ import {
   keyOption,
   toDestinationOptions,
 } from '../backup-destination.ts'
-import { createInterruptSignal } from '../interrupt.ts'
 import { addVerify } from './verify.ts'
 
 export function addBackup(program: Command): void {

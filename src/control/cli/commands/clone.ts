@@ -16,20 +16,20 @@ import { makeCluster, type NewClusterOptions } from '../../data-dir/new-cluster.
 import { database, defaults, nodesMax, parseNodes, parseRate } from '../../config/options.ts'
 import { findFreeBasePort, portsApart } from '../../config/ports.ts'
 import { restoreClusterDir } from '../../data-dir/restore-cluster.ts'
-import { createInterruptSignal } from '../interrupt.ts'
+import { createInterruptSignal, printProgress } from '../../terminal.ts'
 import { recoveryTargetOptions, readRecoveryTarget } from '../recovery-target.ts'
 import { withNode } from '../node-client.ts'
-import { checkedOption, dataOption, examples, printProgress } from '../option.ts'
+import { checkedOption, dataOption, examples } from '../option.ts'
 import { pgBinOption, providePostgres } from '../pg-bin.ts'
 import {
-  formatRestoreCommand,
   openArchiveAt,
   loadBackupModule,
   historyOption,
   keyOption,
   toDestinationOptions,
 } from '../backup-destination.ts'
-import { withCluster, type RunningCluster } from '../running-cluster.ts'
+import { formatRestoreCommand } from '../../peers/destination.ts'
+import { withCluster, type RunningCluster } from '../../backups/running-cluster.ts'
 
 export function addClone(program: Command): void {
   const clone = program

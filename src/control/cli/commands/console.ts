@@ -5,10 +5,11 @@
  */
 import { resolve } from 'node:path'
 import type { Command } from 'commander'
-import { requestConsoleLink } from '../../ipc/control-client.ts'
+import { requestConsoleLink } from '../../control-socket/client.ts'
 import { fieldsOf } from '../../json.ts'
-import { notRunningError } from '../errors.ts'
-import { dataOption, examples, printProgress } from '../option.ts'
+import { notRunningError } from '../../processes/unattended.ts'
+import { dataOption, examples } from '../option.ts'
+import { printProgress } from '../../terminal.ts'
 
 export function addConsole(program: Command): void {
   program

@@ -6,10 +6,11 @@
  */
 import type { Command } from 'commander'
 import { resolve } from 'node:path'
-import { requestSupervisor } from '../../ipc/control-client.ts'
+import { requestSupervisor } from '../../control-socket/client.ts'
 import { fieldsOf } from '../../json.ts'
-import { notRunningError } from '../errors.ts'
-import { dataOption, examples, nodeArgument, printProgress } from '../option.ts'
+import { notRunningError } from '../../processes/unattended.ts'
+import { dataOption, examples, nodeArgument } from '../option.ts'
+import { printProgress } from '../../terminal.ts'
 import { moveTermsOf, sessionsOption, timeoutOption } from '../move-options.ts'
 
 export function addDrain(program: Command): void {

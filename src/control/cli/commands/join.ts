@@ -6,12 +6,13 @@
 import { Option, type Command } from 'commander'
 import { fieldsOf, type Fields } from '../../json.ts'
 import { nodesMax, parseNodes } from '../../config/options.ts'
-import { parseAddress } from '../../machines/address.ts'
+import { parseAddress } from '../../members/address.ts'
 import type { Programs } from '../../supervisor/supervisor.ts'
-import { checkedOption, examples, printProgress } from '../option.ts'
+import { checkedOption, examples } from '../option.ts'
+import { printProgress } from '../../terminal.ts'
 import { readStartOptions, withRunOptions } from '../run-options.ts'
 import { runSupervisor } from './up.ts'
-import { readLaterGeneration } from '../../lineage/stored.ts'
+import { readLaterGeneration } from '../../data-dir/lineage-file.ts'
 
 export function addJoin(program: Command, programs: Programs, done: (exitCode: number) => void): void {
   const command = program
@@ -63,7 +64,7 @@ export function addJoin(program: Command, programs: Programs, done: (exitCode: n
 async function joinAndRun(address: string, fields: Fields, programs: Programs): Promise<number> {
   const runOptions = readStartOptions(fields)
   const { dir, basePort, zone, region, address: host } = runOptions
-  const { joinCluster } = await import('../../machines/admission.ts')
+  const { joinCluster } = await import('../../members/admission.ts')
   const [token, nodes] = [String(fields['token']), fields['witness'] === true ? 0 : Number(fields['nodes'])]
   const entered = await joinCluster(
     { dir, address: parseAddress(address), token, host, nodes, zone, region, basePort },

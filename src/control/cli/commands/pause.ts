@@ -5,10 +5,11 @@
  */
 import type { Command } from 'commander'
 import { resolve } from 'node:path'
-import { requestSupervisor } from '../../ipc/control-client.ts'
+import { requestSupervisor } from '../../control-socket/client.ts'
 import { fieldsOf } from '../../json.ts'
-import { notRunningError } from '../errors.ts'
-import { dataOption, examples, printProgress } from '../option.ts'
+import { notRunningError } from '../../processes/unattended.ts'
+import { dataOption, examples } from '../option.ts'
+import { printProgress } from '../../terminal.ts'
 
 export function addPause(program: Command): void {
   const add = (command: 'pause' | 'resume', description: string, reported: string) =>

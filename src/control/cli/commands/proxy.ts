@@ -18,7 +18,7 @@ import {
   parseZone,
 } from '../../config/options.ts'
 import { pathsOf } from '../../data-dir/cluster-dir.ts'
-import type { Programs } from '../../supervisor/programs.ts'
+import type { Programs } from '../../processes/programs.ts'
 import { withConfigFile } from '../config-file.ts'
 import { endpointOption, noPoolOption, poolOption, readerLagOption, readerStaleOption } from '../endpoint-options.ts'
 import { checkedOption, dataOption, examples, threadsOption } from '../option.ts'
@@ -134,7 +134,7 @@ export function addProxy(program: Command, programs: Programs): void {
     )
     .action(async (options: unknown) => {
       if (isRemote(command)) {
-        const { runRemoteProxy } = await import('../../remote-proxy/host/command.ts')
+        const { runRemoteProxy } = await import('./remote-proxy/command.ts')
         return runRemoteProxy(fieldsOf(options), programs.release)
       }
       const { runProxy } = await import('../run-proxy.ts')

@@ -13,9 +13,10 @@ import { parseNodeName } from '../../../core/ids.ts'
 import { condaForgeBinDir, systemCode } from '../../../postgres/index.ts'
 import { fieldsOf } from '../../json.ts'
 import { appUser } from '../../config/options.ts'
-import { findValidPassword, withPassword } from '../../config/password.ts'
+import { findValidPassword, withPassword } from '../../data-dir/password.ts'
 import { exitCodes } from '../errors.ts'
-import { dataOption, examples, printProgress } from '../option.ts'
+import { dataOption, examples } from '../option.ts'
+import { printProgress } from '../../terminal.ts'
 import { readStatus } from './status.ts'
 
 export function addPsql(program: Command, done: (exitCode: number) => void): void {

@@ -7,7 +7,8 @@
 import type { Command } from 'commander'
 import { AllwriteError } from '../../../core/errors.ts'
 import { fieldsOf } from '../../json.ts'
-import { dataOption, examples, printProgress } from '../option.ts'
+import { dataOption, examples } from '../option.ts'
+import { printProgress } from '../../terminal.ts'
 
 export function addRecover(program: Command): void {
   program
@@ -21,7 +22,7 @@ export function addRecover(program: Command): void {
     .addHelpText('after', examples('allwrite recover --for-good'))
     .action(async (options: unknown) => {
       const { data, forGood } = fieldsOf(options)
-      const { readLocalJournalPosition, recoverSingleMachine } = await import('../../lineage/recovery.ts')
+      const { readLocalJournalPosition, recoverSingleMachine } = await import('../../recovery/recovery.ts')
       if (forGood !== true) {
         throw new AllwriteError('configuration', '"allwrite recover" needs --for-good', {
           detail: `This machine has the journal up to position ${await readLocalJournalPosition(String(data))}. Commits that only the lost machines had will be lost. If those machines return and reach this one, they stop serving, and list these commits.`,

@@ -8,9 +8,10 @@ import { existsSync, realpathSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { rejectedSettings } from '../../../postgres/index.ts'
 import { fieldsOf } from '../../json.ts'
-import { reloadConfiguration } from '../../config/reload.ts'
-import { notRunningError } from '../errors.ts'
-import { dataOption, examples, printProgress } from '../option.ts'
+import { reloadConfiguration } from '../../processes/reload.ts'
+import { notRunningError } from '../../processes/unattended.ts'
+import { dataOption, examples } from '../option.ts'
+import { printProgress } from '../../terminal.ts'
 
 export function addReload(program: Command): void {
   program

@@ -6,11 +6,12 @@
 import type { Command } from 'commander'
 import { resolve } from 'node:path'
 import { AllwriteError } from '../../../core/errors.ts'
-import { requestSupervisor } from '../../ipc/control-client.ts'
+import { requestSupervisor } from '../../control-socket/client.ts'
 import { fieldsOf } from '../../json.ts'
-import { notRunningError } from '../errors.ts'
-import { dataOption, examples, nodeArgument, printProgress } from '../option.ts'
-import { requireOtherCopy } from '../../machines/copies.ts'
+import { notRunningError } from '../../processes/unattended.ts'
+import { dataOption, examples, nodeArgument } from '../option.ts'
+import { printProgress } from '../../terminal.ts'
+import { requireOtherCopy } from '../../model/copies.ts'
 
 export function addRemove(program: Command): void {
   program

@@ -9,19 +9,18 @@ import type { RestoreTarget } from '../../../backup/index.ts'
 import { fieldsOf } from '../../json.ts'
 import { nodesMax, parseNodes } from '../../config/options.ts'
 import { restoreClusterDir } from '../../data-dir/restore-cluster.ts'
-import { createInterruptSignal } from '../interrupt.ts'
+import { createInterruptSignal, printProgress } from '../../terminal.ts'
 import { recoveryTargetOptions, readRecoveryTarget } from '../recovery-target.ts'
-import { checkedOption, examples, printProgress } from '../option.ts'
+import { checkedOption, examples } from '../option.ts'
 import { pgBinOption, providePostgres } from '../pg-bin.ts'
 import {
-  formatRestoreCommand,
   openArchiveAt,
   loadBackupModule,
   historyOption,
   keyOption,
-  type ArchiveSource,
   toDestinationOptions,
 } from '../backup-destination.ts'
+import { formatRestoreCommand, type ArchiveSource } from '../../peers/destination.ts'
 
 export function addRestore(program: Command): void {
   const restore = program

@@ -12,26 +12,27 @@ import { AllwriteError } from '../../../core/errors.ts'
 import type { SlotStatus } from '../../../core/slot-status.ts'
 import { describeSummary, type VerificationSummary } from '../../../core/verification.ts'
 import { proxyKeys } from '../../../login/proxy-token.ts'
-import { backupLines } from '../../backups/status.ts'
+import { backupLines } from '../../model/backup-status.ts'
 import { readClusterFile, readSecrets } from '../../data-dir/cluster-dir.ts'
 import { describeDisruption } from '../../disruption/lease.ts'
-import { requestSupervisor } from '../../ipc/control-client.ts'
+import { requestSupervisor } from '../../control-socket/client.ts'
 import { hidePassword, wantsColor } from '../../events.ts'
 import { fieldsOf } from '../../json.ts'
 import { describeOutdated } from '../../../postgres/releases.ts'
-import { quorumWarnings } from '../../machines/quorum.ts'
-import type { RegionStatus } from '../../regions/index.ts'
+import { quorumWarnings } from '../../model/quorum.ts'
+import type { RegionStatus } from '../../model/regions.ts'
 import { peerTokenName } from '../../remote-proxy/token.ts'
-import { findValidPassword, withPassword } from '../../config/password.ts'
+import { findValidPassword, withPassword } from '../../data-dir/password.ts'
 import { configurationWarnings } from '../../settings/status.ts'
-import { downStatus, formatNodeState, type ClusterStatus, type MachineStatus, type NodeStatus } from '../../status.ts'
-import { unattendedStatus } from '../../supervisor/unattended.ts'
-import { requireCompatibleProcess } from '../../upgrade/releases.ts'
-import { describeVersion } from '../../upgrade/version-status.ts'
+import { formatNodeState, type ClusterStatus, type MachineStatus, type NodeStatus } from '../../model/status.ts'
+import { downStatus } from '../../data-dir/down-status.ts'
+import { unattendedStatus } from '../../processes/unattended.ts'
+import { requireCompatibleProcess } from '../../model/releases.ts'
+import { describeVersion } from '../../data-dir/version-status.ts'
 import { formatCliError, exitCodes } from '../errors.ts'
 import { dataOption, examples } from '../option.ts'
-import { describeRotation } from '../../rotation/phases.ts'
-import { copyWarning, expectedCopies } from '../../machines/copies.ts'
+import { describeRotation } from '../../model/rotation-phases.ts'
+import { copyWarning, expectedCopies } from '../../model/copies.ts'
 
 export function addStatus(program: Command, done: (exitCode: number) => void): void {
   program
@@ -54,7 +55,7 @@ export function addStatus(program: Command, done: (exitCode: number) => void): v
           : `${JSON.stringify({ ...withUrls(status, await findValidPassword(status.dir)), aws: awsAccessOf(status.dir) })}\n`,
       )
       if (status.state === 'down') {
-        const removal = (await import('../../machines/revocation.ts')).recordedExclusion(status.dir)
+        const removal = (await import('../../members/revocation.ts')).recordedExclusion(status.dir)
         if (removal !== undefined) process.stderr.write(formatCliError(removal))
       }
       done(status.state === 'down' ? exitCodes.down : exitCodes.done)

@@ -5,11 +5,12 @@
  */
 import { resolve } from 'node:path'
 import { Option, type Command } from 'commander'
-import { requestJoinToken, requestSupervisor } from '../../ipc/control-client.ts'
+import { requestJoinToken, requestSupervisor } from '../../control-socket/client.ts'
 import { fieldsOf } from '../../json.ts'
-import { parseHost } from '../../machines/address.ts'
-import { notRunningError } from '../errors.ts'
-import { addressOption, dataOption, examples, printProgress } from '../option.ts'
+import { parseHost } from '../../members/address.ts'
+import { notRunningError } from '../../processes/unattended.ts'
+import { addressOption, dataOption, examples } from '../option.ts'
+import { printProgress } from '../../terminal.ts'
 
 export function addToken(program: Command): void {
   program

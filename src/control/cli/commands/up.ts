@@ -12,15 +12,15 @@ import { jsonReporter, prettyReporter, wantsColor, type Reporter } from '../../e
 import { fieldsOf } from '../../json.ts'
 import { defaults, nodesMax, parseNodes, parseSwitch, type UpOptions } from '../../config/options.ts'
 import type { Programs, Supervisor } from '../../supervisor/supervisor.ts'
-import { reloadConfiguration } from '../../config/reload.ts'
-import { claimNotifySocket } from '../../supervisor/systemd.ts'
-import { stopUnattended } from '../../supervisor/unattended.ts'
-import { claimSuccession, isStartCheck, printStartCheck } from '../../upgrade/successor.ts'
+import { reloadConfiguration } from '../../processes/reload.ts'
+import { claimNotifySocket } from '../../processes/systemd.ts'
+import { stopUnattended } from '../../processes/unattended.ts'
+import { claimSuccession, isStartCheck, printStartCheck } from '../../control-socket/successor.ts'
 import { formatCliError, exitCodes } from '../errors.ts'
 import { checkedOption, examples } from '../option.ts'
 import { readStartOptions, withRunOptions } from '../run-options.ts'
-import { supersededText } from '../../lineage/lineage.ts'
-import { readLaterGeneration } from '../../lineage/stored.ts'
+import { supersededText } from '../../model/lineage.ts'
+import { readLaterGeneration } from '../../data-dir/lineage-file.ts'
 
 export const withUpOptions = (command: Command): Command =>
   withRunOptions(command)
@@ -197,7 +197,7 @@ export async function runSupervisor(
       return wasStopped ? exitCodes.done : exitCode
     }
     await new Promise((resolve) => setImmediate(resolve))
-    failure ??= (await import('../../machines/revocation.ts')).recordedExclusion(resolve(options.dir))
+    failure ??= (await import('../../members/revocation.ts')).recordedExclusion(resolve(options.dir))
     if (failure !== undefined) throw failure
     return exitCodes.done
   }

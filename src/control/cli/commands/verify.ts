@@ -16,19 +16,18 @@ import { AllwriteError } from '../../../core/errors.ts'
 import type { Position } from '../../../core/ids.ts'
 import { fieldsOf } from '../../json.ts'
 import { restoreClusterDir } from '../../data-dir/restore-cluster.ts'
-import { createInterruptSignal } from '../interrupt.ts'
-import { examples, printProgress } from '../option.ts'
+import { createInterruptSignal, printProgress } from '../../terminal.ts'
+import { examples } from '../option.ts'
 import { pgBinOption, providePostgres } from '../pg-bin.ts'
 import {
-  formatRestoreCommand,
   openArchiveAt,
   loadBackupModule,
   keyFileOf,
   historyOption,
   keyOption,
-  type ArchiveSource,
   toDestinationOptions,
 } from '../backup-destination.ts'
+import { formatRestoreCommand, type ArchiveSource } from '../../peers/destination.ts'
 
 export function addVerify(backup: Command): void {
   backup

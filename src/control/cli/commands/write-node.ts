@@ -5,10 +5,11 @@
  */
 import { Option, type Command } from 'commander'
 import { resolve } from 'node:path'
-import { requestSupervisor } from '../../ipc/control-client.ts'
+import { requestSupervisor } from '../../control-socket/client.ts'
 import { fieldsOf } from '../../json.ts'
-import { notRunningError } from '../errors.ts'
-import { dataOption, examples, printProgress } from '../option.ts'
+import { notRunningError } from '../../processes/unattended.ts'
+import { dataOption, examples } from '../option.ts'
+import { printProgress } from '../../terminal.ts'
 import { moveTermsOf, sessionsOption, timeoutOption } from '../move-options.ts'
 import { writeNodeLines } from './status.ts'
 

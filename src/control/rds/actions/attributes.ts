@@ -6,7 +6,7 @@
 import { invalidValue } from '../protocol/errors.ts'
 import type { Parameters } from '../protocol/parameters.ts'
 import { NamedList } from '../protocol/xml.ts'
-import type { Attribute, Resource } from '../state.ts'
+import type { Attribute, Resource } from '../../model/rds-state.ts'
 
 /** The type of each stored parameter, by name. An object stands for an integer with an upper limit. */
 export type AttributeTypes = Readonly<Record<string, 'text' | 'flag' | 'integer' | 'texts' | { readonly max: number }>>

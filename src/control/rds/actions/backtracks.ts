@@ -7,7 +7,7 @@ import { invalidValue, RdsError } from '../protocol/errors.ts'
 import { listingParameters, pageOf } from '../protocol/listing.ts'
 import { NamedList, type XmlFields } from '../protocol/xml.ts'
 import { onCluster, type Actions, type RdsRequest } from '../request.ts'
-import type { BacktrackRecord } from '../state.ts'
+import type { BacktrackRecord } from '../../model/rds-state.ts'
 import { requireClusterStatus } from './topology.ts'
 
 const recordsKept = 100

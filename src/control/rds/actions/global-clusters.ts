@@ -5,7 +5,7 @@
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
-import type { RegionMove } from '../../regions/index.ts'
+import type { RegionMove } from '../../model/regions.ts'
 import type { RdsHost } from '../host.ts'
 import { errorText, RdsError } from '../protocol/errors.ts'
 import { listingParameters, pageOf } from '../protocol/listing.ts'

@@ -10,7 +10,7 @@ import { invalidValue, RdsError } from '../protocol/errors.ts'
 import { listingParameters, pageOf } from '../protocol/listing.ts'
 import { NamedList, type XmlFields } from '../protocol/xml.ts'
 import { engine, onCluster, type Actions, type RdsRequest, type ResourceName } from '../request.ts'
-import { emptyResource, type RdsState } from '../state.ts'
+import { emptyResource, type RdsState } from '../../model/rds-state.ts'
 import { commonAttributes, storeAttributes, tagListOf, type AttributeTypes } from './attributes.ts'
 import {
   editInstance,

@@ -7,7 +7,7 @@ import { nodePort, nodesMax, portMax } from '../../config/options.ts'
 import { portsApart, requireFreePorts } from '../../config/ports.ts'
 import { RdsError } from '../protocol/errors.ts'
 import type { RdsRequest } from '../request.ts'
-import type { RdsState } from '../state.ts'
+import type { RdsState } from '../../model/rds-state.ts'
 
 const listenersMax = 32
 

@@ -9,7 +9,7 @@ import { RdsError } from '../protocol/errors.ts'
 import { listingParameters, pageOf } from '../protocol/listing.ts'
 import { NamedList, type XmlFields } from '../protocol/xml.ts'
 import { engine, onCluster, type Actions, type RdsRequest, type ResourceName } from '../request.ts'
-import { emptyResource, type SnapshotRecord } from '../state.ts'
+import { emptyResource, type SnapshotRecord } from '../../model/rds-state.ts'
 import { storeAttributes, tagListOf } from './attributes.ts'
 import { requireClusterStatus } from './topology.ts'
 

@@ -5,7 +5,7 @@
  */
 import { invalidValue } from '../protocol/errors.ts'
 import { resourceTypes, type Actions, type RdsRequest, type ResourceType } from '../request.ts'
-import type { RdsState, Resource } from '../state.ts'
+import type { RdsState, Resource } from '../../model/rds-state.ts'
 import { storeAttributes, tagListOf } from './attributes.ts'
 import { findEndpoint } from './endpoints.ts'
 import { requireGlobalCluster } from './global-clusters.ts'

@@ -4,10 +4,16 @@
  * @module
  */
 import { deriveId } from '../../../aws/cluster-access.ts'
-import type { NodeState, NodeStatus } from '../../status.ts'
+import type { NodeState, NodeStatus } from '../../model/status.ts'
 import { invalidValue, RdsError } from '../protocol/errors.ts'
 import type { RdsRequest } from '../request.ts'
-import { emptyResource, instanceOfNode, type Change, type InstanceRecord, type RdsState } from '../state.ts'
+import {
+  emptyResource,
+  instanceOfNode,
+  type Change,
+  type InstanceRecord,
+  type RdsState,
+} from '../../model/rds-state.ts'
 
 export interface Instance {
   /** The stored record, or a default for a node that has none. */

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { unforkedHistory } from '../../../backup/history/history.ts'
 import { emptyView, type ClusterView } from '../../../proxy/view.ts'
-import type { Lineage } from '../../lineage/lineage.ts'
+import type { Lineage } from '../../model/lineage.ts'
 import { chooseLineage, chooseSource, type Candidate } from './choice.ts'
 
 const first = unforkedHistory('a'.repeat(32))

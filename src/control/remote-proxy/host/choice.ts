@@ -6,7 +6,7 @@
  * @module
  */
 import { compareHistories } from '../../../backup/history/history.ts'
-import { relationOf, type Lineage } from '../../lineage/lineage.ts'
+import { relationOf, type Lineage } from '../../model/lineage.ts'
 import type { Report } from '../protocol.ts'
 
 /**

@@ -12,15 +12,9 @@ import { hungMsMax, silentMsMax } from '../../../liveness/silence.ts'
 import { afterSilence, watchSilence } from '../../../liveness/timers.ts'
 import { openChannel, type Channel } from '../channel.ts'
 import { openStream, type StreamRequest } from '../handshake.ts'
-import {
-  cancelSchema,
-  heartbeatEveryMs,
-  loginSchema,
-  reportSchema,
-  type Heartbeat,
-  type LoginConfig,
-  type Report,
-} from '../protocol.ts'
+import { heartbeatEveryMs, loginSchema, reportSchema, type LoginConfig, type Report } from '../protocol.ts'
+import { cancelSchema } from '../../control-socket/cancels.ts'
+import type { Heartbeat } from '../../model/remote-proxies.ts'
 import type { ProxyToken } from '../token.ts'
 
 export interface ContactOptions {

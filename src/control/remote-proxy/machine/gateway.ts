@@ -22,7 +22,7 @@ import { createPreAuthLimit } from '../../../login/pre-auth-limit.ts'
 import { pathsOf } from '../../data-dir/cluster-dir.ts'
 import { readJsonAs } from '../../json.ts'
 import { acceptStream, readHello, refuseStream, writeMessage, type StreamRequest } from '../handshake.ts'
-import type { Verifier } from '../token.ts'
+import type { Verifier } from '../../model/remote-proxies.ts'
 
 const configSchema = v.object({
   verifiers: listOf(v.object({ name: v.string(), storedKey: v.string(), serverKey: v.string() })),

@@ -6,16 +6,9 @@
 import { AllwriteError } from '../../../core/errors.ts'
 import { rereading } from '../../../core/secrets.ts'
 import { readSecretFile } from '../../config/option-files.ts'
-import type { LiveClusterParts } from '../../supervisor/cluster-parts.ts'
-import {
-  formatToken,
-  generateToken,
-  peerTokenName,
-  tokenNamePattern,
-  tokenOfPeerSecret,
-  verifierOf,
-  type Verifier,
-} from '../token.ts'
+import type { LiveClusterParts } from '../../cluster-parts.ts'
+import { formatToken, generateToken, peerTokenName, tokenNamePattern, tokenOfPeerSecret, verifierOf } from '../token.ts'
+import type { Verifier } from '../../model/remote-proxies.ts'
 
 /** Every machine reads the verifiers once a second, with the registry. */
 const tokensMax = 100

@@ -12,7 +12,8 @@ import { readOptionFile } from '../../../config/option-files.ts'
 import { database } from '../../../config/options.ts'
 import { fieldsOf } from '../../../json.ts'
 import { withNode } from '../../node-client.ts'
-import { dataOption, examples, printProgress } from '../../option.ts'
+import { dataOption, examples } from '../../option.ts'
+import { printProgress } from '../../../terminal.ts'
 
 interface ListedKey {
   readonly access_key_id: string

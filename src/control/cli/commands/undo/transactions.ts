@@ -8,7 +8,8 @@ import { AllwriteError } from '../../../../core/errors.ts'
 import { database } from '../../../config/options.ts'
 import { fieldsOf } from '../../../json.ts'
 import { withNode } from '../../node-client.ts'
-import { checkedOption, dataOption, examples, printProgress } from '../../option.ts'
+import { checkedOption, dataOption, examples } from '../../option.ts'
+import { printProgress } from '../../../terminal.ts'
 import { parseTarget, sums } from '../backtrack.ts'
 
 interface Listed {

@@ -7,7 +7,8 @@ import type { Command } from 'commander'
 import { database } from '../../../config/options.ts'
 import { fieldsOf } from '../../../json.ts'
 import { withNode } from '../../node-client.ts'
-import { dataOption, examples, printProgress } from '../../option.ts'
+import { dataOption, examples } from '../../option.ts'
+import { printProgress } from '../../../terminal.ts'
 import { sums } from '../backtrack.ts'
 
 type Values = Readonly<Record<string, string | null>>

@@ -5,13 +5,14 @@
  */
 import type { Command } from 'commander'
 import { resolve } from 'node:path'
-import { requestSupervisor } from '../../../ipc/control-client.ts'
+import { requestSupervisor } from '../../../control-socket/client.ts'
 import { fieldsOf } from '../../../json.ts'
-import { readRegistry } from '../../../machines/registry.ts'
-import { writeHoldFile } from '../../../upgrade/hold-file.ts'
-import { describeVersion } from '../../../upgrade/version-status.ts'
-import { notRunningError } from '../../errors.ts'
-import { dataOption, examples, printProgress } from '../../option.ts'
+import { readRegistry } from '../../../data-dir/registry-file.ts'
+import { writeHoldFile } from '../../../data-dir/hold-file.ts'
+import { describeVersion } from '../../../data-dir/version-status.ts'
+import { notRunningError } from '../../../processes/unattended.ts'
+import { dataOption, examples } from '../../option.ts'
+import { printProgress } from '../../../terminal.ts'
 import { readStatus } from '../status.ts'
 
 export function addClusterVersion(program: Command): void {

@@ -6,14 +6,15 @@
 import type { Command } from 'commander'
 import { resolve } from 'node:path'
 import { assert } from '../../../../core/errors.ts'
-import { requestSupervisor } from '../../../ipc/control-client.ts'
+import { requestSupervisor } from '../../../control-socket/client.ts'
 import { fieldsOf } from '../../../json.ts'
 import type { Programs } from '../../../supervisor/supervisor.ts'
-import { requireCompatibleProcess } from '../../../upgrade/releases.ts'
-import { describeVersion } from '../../../upgrade/version-status.ts'
-import { notRunningError } from '../../errors.ts'
-import { dataOption, examples, printProgress } from '../../option.ts'
-import { expectedCopies, refuseUnlessForced, whyLastCopy } from '../../../machines/copies.ts'
+import { requireCompatibleProcess } from '../../../model/releases.ts'
+import { describeVersion } from '../../../data-dir/version-status.ts'
+import { notRunningError } from '../../../processes/unattended.ts'
+import { dataOption, examples } from '../../option.ts'
+import { printProgress } from '../../../terminal.ts'
+import { expectedCopies, refuseUnlessForced, whyLastCopy } from '../../../model/copies.ts'
 
 export function addUpgrade(program: Command, programs: Programs): void {
   program

@@ -19,9 +19,10 @@ import { database as firstDatabase, listenHost, nodePort } from '../../../config
 import { readClusterFile, readSecrets } from '../../../data-dir/cluster-dir.ts'
 import { deriveHttpToken } from '../../../http/http-access.ts'
 import { fieldsOf } from '../../../json.ts'
-import { exitCodes, notRunningError } from '../../errors.ts'
-import { createInterruptSignal } from '../../interrupt.ts'
-import { checkedOption, dataOption, examples, printProgress } from '../../option.ts'
+import { exitCodes } from '../../errors.ts'
+import { notRunningError } from '../../../processes/unattended.ts'
+import { createInterruptSignal, printProgress } from '../../../terminal.ts'
+import { checkedOption, dataOption, examples } from '../../option.ts'
 import { readStatus } from '../status.ts'
 import { formatReport } from './report.ts'
 
