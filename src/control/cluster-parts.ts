@@ -30,6 +30,8 @@ export interface LiveClusterParts {
   readonly journal: Child
   readonly proxy: Child
   readonly proxyStatus: () => ProxyStatus | undefined
+  /** Returns the ID of the proxy process, or undefined if none is running. */
+  readonly proxyId: () => string | undefined
   readonly journalWatch: JournalWatch
   readonly report: Reporter
   readonly logFile: SupervisorLog

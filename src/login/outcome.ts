@@ -24,10 +24,26 @@ export const connectionIdPrefix = (node: number): string => `a11c${node.toString
 /**
  * Generates a secret id for a row of `allwrite.connection`: 32 hexadecimal digits. The prefix identifies the node that
  * removes the row if it is abandoned.
- * @param machine that of the proxy, which the next six digits identify, or 0
+ * @param machine that of the proxy, which the next four digits identify, or 0
+ * @param proxy the next six digits
  */
-export const newConnectionId = (node: number, machine = 0): string =>
-  connectionIdPrefix(node) + machine.toString(16).padStart(6, '0') + randomBytes(9).toString('hex')
+export const newConnectionId = (node: number, machine = 0, proxy = unknownProxy): string =>
+  connectionIdPrefix(node) +
+  (machine > 0xffff ? 0 : machine).toString(16).padStart(4, '0') +
+  proxy +
+  randomBytes(7).toString('hex')
 
 /** Returns the machine of the proxy that has opened a connection, or 0. */
-export const machineOfConnection = (id: string): number => Number.parseInt(id.slice(8, 14), 16)
+export const machineOfConnection = (id: string): number => Number.parseInt(id.slice(8, 12), 16)
+
+/** The ID of a proxy whose exit no supervisor would notice. */
+const unknownProxy = '000000'
+
+/** Returns the ID by which supervisors report that a proxy process is running. @param instance a UUID of that process */
+export const proxyIdOf = (instance: string): string => instance.slice(0, unknownProxy.length)
+
+/** Returns true if the proxy that has opened a connection is known to have exited (ADR 119). */
+export function hasProxyExited(id: string, running: ReadonlySet<string> | undefined): boolean {
+  const proxy = id.slice(12, 18)
+  return proxy !== unknownProxy && running?.has(proxy) === false
+}

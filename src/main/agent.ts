@@ -30,6 +30,7 @@ import { nodeName } from '../core/ids.ts'
 import { verifyCommandType, type VerifyResponse } from '../core/verification.ts'
 import { acceptedSecrets, rereading } from '../core/secrets.ts'
 import { connectFileJournal } from '../journal/file/client.ts'
+import { hasProxyExited } from '../login/outcome.ts'
 import { startLogRotation } from '../postgres/index.ts'
 import { appVerifier } from '../node/server/app-role.ts'
 import type { RunningNode } from '../node/node.ts'
@@ -103,6 +104,7 @@ const run = async (): Promise<void> => {
   let ending = false
   let cutOffAtMs = -Infinity
   let failed: { readonly nodes: readonly number[]; readonly atMs: number } = { nodes: [], atMs: -Infinity }
+  let runningProxies: ReadonlySet<string> | undefined
   const goneMachineListeners = new Set<(machines: readonly number[]) => void>()
   const clusterVersion = followClusterVersion(config.clusterVersion)
   const awsConfig = createAwsConfigSource(join(clusterDir, 'aws.json'))
@@ -160,6 +162,7 @@ const run = async (): Promise<void> => {
       failed = { nodes: message.nodes, atMs: performance.now() }
       if (message.goneMachines?.length) for (const listener of goneMachineListeners) listener(message.goneMachines)
     }
+    if (message.type === 'proxies') runningProxies = new Set(message.ids)
     if (message.type === 'cut_off') {
       cutOffAtMs = performance.now()
       sessions?.abandonWaiting()
@@ -260,6 +263,7 @@ const run = async (): Promise<void> => {
     history: () => readAgentConfig(path).history,
     isCutOff: () => performance.now() - cutOffAtMs < cutOffMs,
     hasFailed: (node) => failed.nodes.includes(node) && performance.now() - failed.atMs < failedMs,
+    hasProxyExited: (connection) => hasProxyExited(connection, runningProxies),
     goneMachineListeners,
     addresses: () =>
       readAgentConfig(path).peers.map(({ node, listenPort }) => ({

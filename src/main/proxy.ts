@@ -8,6 +8,7 @@
  *
  * @module
  */
+import { randomUUID } from 'node:crypto'
 import { dirname, join } from 'node:path'
 import { AllwriteError } from '../core/errors.ts'
 import { forwardCancel, serveCancels } from '../control/control-socket/cancels.ts'
@@ -15,6 +16,7 @@ import { openChannel } from '../control/ipc/channel.ts'
 import { readProxyConfig } from '../control/processes/proxy-config.ts'
 import { logLimitsOf } from '../control/logs/options.ts'
 import { startLogRotation } from '../postgres/index.ts'
+import { proxyIdOf } from '../login/outcome.ts'
 import { startProxy, type Proxy } from '../proxy/index.ts'
 
 const statusEveryMs = 1_000
@@ -30,7 +32,9 @@ const { sendMessage: send, sendFinalMessage: sendFinal } = await openChannel({
   },
 })
 
-const report = async (): Promise<void> => running && send({ type: 'proxy', status: await running.status() })
+const id = proxyIdOf(randomUUID())
+
+const report = async (): Promise<void> => running && send({ type: 'proxy', id, status: await running.status() })
 
 const run = async (): Promise<void> => {
   if (path === '') throw new AllwriteError('configuration', 'usage: proxy CONFIG.json')
@@ -39,6 +43,7 @@ const run = async (): Promise<void> => {
   const runtime = socketPath && dirname(socketPath)
   const proxy = await startProxy({
     ...readProxyConfig(path),
+    id,
     log,
     ...(runtime && { forwardCancel: (pid, secret) => forwardCancel(runtime, pid, secret) }),
   })
@@ -55,6 +60,7 @@ const run = async (): Promise<void> => {
       (thrown: unknown) => log(`configuration was not reloaded: ${AllwriteError.from(thrown).message}`),
     )
   })
+  void report()
   send({ type: 'ready', postgresPid: null })
   setInterval(() => void report(), statusEveryMs)
 }

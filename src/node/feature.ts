@@ -127,6 +127,8 @@ export interface NodeServices {
   readonly slotWalBytesMax: number
   /** Returns true if the supervisor reports another node as down or unresponsive. It may still run, so skip only optional waits. */
   readonly hasFailed: (node: NodeId) => boolean
+  /** Returns true if the supervisors report that the proxy of a pooled connection is no longer running. */
+  readonly hasProxyExited: (connection: string) => boolean
   /** Each is called several times a second while machines are gone (ADR 121). A feature adds its own, and removes it when its database closes. */
   readonly goneMachineListeners: Set<(machines: readonly number[]) => void>
   /** Returns the rows of the global database functions (features/activity/global-database.sql). */

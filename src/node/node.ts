@@ -122,6 +122,7 @@ export interface NodeOptions {
   /** Returns true if this machine has been unable to reach the journal for several seconds. */
   readonly isCutOff: () => boolean
   readonly hasFailed: NodeServices['hasFailed']
+  readonly hasProxyExited: NodeServices['hasProxyExited']
   readonly goneMachineListeners: NodeServices['goneMachineListeners']
   readonly clusterVersion: NodeServices['clusterVersion']
   readonly history: NodeServices['history']
@@ -488,6 +489,7 @@ function createServices(base: BaseParts, clients: NodeServices['clients']): Node
     remoteWritesSettled: watchRemoteWrites({ order, peers, topology, now: options.now, after: callLater }),
     clusterVersion: options.clusterVersion,
     hasFailed: options.hasFailed,
+    hasProxyExited: options.hasProxyExited,
     goneMachineListeners: options.goneMachineListeners,
     readGlobalDatabase: options.readGlobalDatabase,
     awsConfig: options.awsConfig,

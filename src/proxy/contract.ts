@@ -117,6 +117,8 @@ export interface EndpointRoutes {
   readonly isIsolated: boolean
   /** The number of the cluster's machine on which this proxy runs, or 0 if there is none. */
   readonly machine: number
+  /** See `ProxyOptions.id`. */
+  readonly proxy?: string | undefined
   /** True if the other machines may give away the advisory locks of this proxy's clients (ADR 121). */
   readonly isPartitioned: boolean
   /** True during a pause (PAUSE). A client that wants to start a transaction waits for `available`. */

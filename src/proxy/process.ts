@@ -25,6 +25,8 @@ import { createWriteNodeChoice, rankWriteNodes } from './write-nodes.ts'
 export interface ProxyOptions {
   /** Passes a cancel request with an unknown key to other proxies. By default, the cluster source does. */
   readonly forwardCancel?: ForwardCancel
+  /** The ID by which the supervisors report that this process is running (login/outcome.ts). Absent if they do not. */
+  readonly id?: string
   /** The listen address of pooling endpoints. */
   readonly host: string
   /** If undefined, all endpoints are pass-through. */
@@ -129,7 +131,7 @@ export async function openProxy(options: ProxyOptions, onLostCommits: () => void
   const update = (): void => {
     const { view } = observed
     writeNodes.update(view)
-    for (const control of controls) control.notify('update', { ...view, pin: writeNodes.pin })
+    for (const control of controls) control.notify('update', { ...view, pin: writeNodes.pin, proxy: options.id })
   }
   const writeNodes = createWriteNodeChoice({
     take: source.takeWrites,

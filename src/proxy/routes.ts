@@ -170,6 +170,9 @@ export function createRoutes(options: RoutesOptions): Routes {
     get machine() {
       return view.machine?.number ?? 0
     },
+    get proxy() {
+      return view.proxy
+    },
     get isPartitioned() {
       return view.machine?.isPartitioned ?? false
     },

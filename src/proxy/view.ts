@@ -72,6 +72,8 @@ export const viewSchema = lenient.object({
   hasOneProxy: lenient.flag,
   /** The proxy's own machine (control/machines/reachability.ts). Absent for a remote proxy, and in release 0.5.0. */
   machine: lenient.optional(v.object({ number: lenient.count, isPartitioned: lenient.flag })),
+  /** See `ProxyOptions.id`. The proxy adds it to the view that it receives. */
+  proxy: lenient.optional(v.string()),
   /** True while new work is paused. */
   paused: lenient.flag,
   /**

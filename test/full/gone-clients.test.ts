@@ -98,6 +98,31 @@ test('a holder keeps its lock and its PID if the link to its running node breaks
   await assertKept(contest)
 })
 
+test('a holder keeps its lock if that link breaks while its proxy is stalled', options, async () => {
+  await makeWriteNode(m(3))
+  const contest = await contend(m(1).cluster.url)
+  const proxies = pidsOf(m(1), /main\/proxy\.js/)
+  for (const pid of proxies) signal(pid, 'SIGSTOP')
+  for (const pid of pidsOf(m(3), /main\/link\.js/)) signal(pid, 'SIGKILL')
+  await runFor(4_000)
+  for (const pid of proxies) signal(pid, 'SIGCONT')
+  await assertKept(contest)
+})
+
+test('a lock that was released just before that link broke is soon free', options, async (context) => {
+  await makeWriteNode(m(3))
+  const [client, next, links] = [
+    await open(m(1).cluster.url),
+    await open(m(3).cluster.url),
+    pidsOf(m(3), /main\/link\.js/),
+  ]
+  await client.query(`select pg_advisory_lock(${++key})`)
+  await client.query(`select pg_advisory_unlock(${key})`)
+  for (const pid of links) signal(pid, 'SIGKILL')
+  await runFor(200)
+  await assertFreed(context, next.query(`select pg_advisory_lock(${key})`), () => undefined)
+})
+
 for (const [writer, where] of [
   [1, 'its own machine'],
   [2, 'another machine'],

@@ -138,6 +138,7 @@ function nodeOptionsOf(
     clusterVersion: () => newestClusterVersion,
     isCutOff: () => false,
     hasFailed: () => false,
+    hasProxyExited: () => true,
     goneMachineListeners: new Set(),
     readGlobalDatabase: () => Promise.resolve({ regions: [], nodes: [] }),
     addresses: () => [],

@@ -143,8 +143,8 @@ const childMessageSchema = v.variant('type', [
   v.object({ type: v.literal('ready'), postgresPid: orNull(wholeNumber) }),
   // Sent every `statusEveryMs` and on every change.
   agentStatusSchema,
-  // Sent by the proxy every second.
-  v.object({ type: v.literal('proxy'), status: proxyStatusSchema }),
+  // Sent by the proxy every second. Release 0.5.0 omits `id`.
+  v.object({ type: v.literal('proxy'), id: v.optional(text), status: proxyStatusSchema }),
   // Sent by the journal: the current problem with its etcd, if any. If `isAway` is true, commits are waiting for etcd.
   v.object({ type: v.literal('trouble'), text: orNull(v.string()), isAway: flag }),
   // Sent by the journal every 100 ms if the cluster has regions.
@@ -167,6 +167,8 @@ const parentMessageSchema = v.variant('type', [
     nodes: listOf(wholeNumber),
     goneMachines: v.optional(listOf(wholeNumber)),
   }),
+  // To an agent: the IDs of the cluster's proxies that may be running (ADR 119). Sent after each change, and repeated.
+  v.object({ type: v.literal('proxies'), ids: listOf(text) }),
   // To the journal: the etcd membership has changed.
   v.object({ type: v.literal('etcd'), address: text }),
   // To the journal: the configuration has changed. It closes and reopens with it, in the same process.

@@ -36,6 +36,8 @@ export interface RemoteMachine extends Disposable {
   readonly heardMs: number
   /** From the latest report, however old it is. */
   readonly details: MachineDetails | undefined
+  /** From its last report, however old that is. */
+  readonly proxies: MachineReport['proxies']
   /** From the latest report, however old it is. */
   readonly software: Software | undefined
   /** Undefined unless the machine is live. */
@@ -199,6 +201,9 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     },
     get disruptions() {
       return (this.isLive && last?.report.disruptions) || []
+    },
+    get proxies() {
+      return last?.report.proxies
     },
     get details() {
       return last?.report.details

@@ -59,6 +59,8 @@ export interface MachineReport {
   readonly software: Software
   /** By machine, how long its kernel has not answered this one, in ms (machines/reachability.ts). Release 0.5.0 omits it. */
   readonly unanswered?: Readonly<Record<number, number>>
+  /** The IDs of its own proxy and of the remote proxies that are connected to it. Release 0.5.0 omits them. */
+  readonly proxies?: readonly string[]
   /** Absent unless the machine runs with a peer list. */
   readonly peers?: readonly string[] | undefined
   /** Absent if the machine is waiting for its journal. */

@@ -263,6 +263,11 @@ export class ClusterReports {
     }
   }
 
+  /** Returns the IDs of the proxies that this machine knows to be running. */
+  ownProxies(): readonly string[] {
+    return this.#sources.proxies.ids.concat(this.#parts.proxyId() ?? [])
+  }
+
   machineReport(): ReturnType<ControlTarget['report']> {
     const { machines, disruptions } = this.#parts
     return {
@@ -274,6 +279,7 @@ export class ClusterReports {
       // The peer list of a terminating pod is no longer updated, and would prevent the removals that the pod waits for.
       peers: disruptions.stop.isRequested ? undefined : machines.peers,
       unanswered: machines.reachability.unanswered,
+      proxies: this.ownProxies(),
       software: machines.version.software,
       settings: this.#sources.settings().report,
       nodes: ownNodes(this.#parts).map((slot) => {

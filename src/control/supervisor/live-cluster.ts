@@ -35,6 +35,8 @@ import { Lifecycle } from './lifecycle.ts'
 
 /** The polling interval for detecting unresponsive nodes, in ms. */
 const pollEveryMs = 250
+/** An agent that has just started learns of the running proxies within this time, in ms. */
+const repeatProxiesMs = 2_000
 
 /** The states in which a node answers no request of another node. */
 const failedStates: ReadonlySet<NodeState> = new Set(['silent', 'hung', 'down', 'starting'])
@@ -84,6 +86,7 @@ class ClusterServices {
   #hba: HbaSource | undefined
   #pausedHere: boolean
   #hasFailedNodes = false
+  #sentProxies = { ids: '', atMs: -Infinity }
   /** The operator state as it was last written. */
   #written: string
 
@@ -224,6 +227,18 @@ class ClusterServices {
       if (isGivenUp) slot.child.send({ type: 'cut_off' })
     }
     this.#reportFailedNodes()
+    this.#reportProxies()
+  }
+
+  #reportProxies(): void {
+    const { others, reachability } = this.#parts.machines
+    const { gone } = reachability
+    const ofOthers = others.flatMap(({ entry, proxies = [] }) => (gone.includes(entry.machine) ? [] : proxies))
+    const ids = [...new Set([...this.#reports.ownProxies(), ...ofOthers])]
+    const sent = this.#sentProxies
+    if (sent.ids === ids.join() && performance.now() - sent.atMs < repeatProxiesMs) return
+    this.#sentProxies = { ids: ids.join(), atMs: performance.now() }
+    for (const { child } of ownNodes(this.#parts)) child.send({ type: 'proxies', ids })
   }
 
   #reportFailedNodes(): void {

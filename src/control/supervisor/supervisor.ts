@@ -31,6 +31,7 @@ import {
 import type { ProxyStatus } from '../../proxy/index.ts'
 import { hasTemplate, makeClusterDir, openClusterDir, pathsOf, storedVersionOf } from '../data-dir/cluster-dir.ts'
 import type { Reporter } from '../events.ts'
+import type { Child } from '../processes/child.ts'
 import { helperProcess, type HelperName } from '../processes/helper-process.ts'
 import type { ChildMessage } from '../ipc/messages.ts'
 import { createJournalWatch } from '../processes/journal-watch.ts'
@@ -197,12 +198,14 @@ async function startLocked(
     for (const poll of watchers) poll()
   }
   const journalWatch = createJournalWatch(changed)
-  let proxyStatus: ProxyStatus | undefined
-  const proxy = helper(
+  let lastOfProxy:
+    | { readonly pid: number | undefined; readonly id?: string | undefined; readonly status: ProxyStatus }
+    | undefined
+  const proxy: Child = helper(
     'proxy',
     () => proxyJson(proxyConfig(cluster, options, runtimeConfig())),
     (message) => {
-      if (message.type === 'proxy') proxyStatus = message.status
+      if (message.type === 'proxy') lastOfProxy = { ...message, pid: proxy.pid }
       // The proxy misses the changes between reading its configuration and becoming ready.
       if (message.type === 'ready' && runtimeConfig() !== undefined) configureProxy()
     },
@@ -322,7 +325,8 @@ async function startLocked(
     disruptions,
     journal,
     proxy,
-    proxyStatus: () => proxyStatus,
+    proxyStatus: () => lastOfProxy?.status,
+    proxyId: () => (lastOfProxy?.pid === proxy.pid ? lastOfProxy?.id : undefined),
     journalWatch,
     report,
     logFile,

@@ -44,7 +44,7 @@ export interface LeaseKind {
   /** Selects `node` and `heartbeat` for each lease that a node other than $1 holds. A node may hold several. */
   readonly holdersSql: string
   /** Returns the number of consecutive polls without a new heartbeat after which a holder's lease expires. */
-  readonly missedMax: (node: number) => number
+  readonly missedMax: (node: number, row: Readonly<Record<string, string | null>>) => number
   /** Deletes those of a node's leases that still have one of these heartbeats. */
   readonly expire: (run: RunInTransaction, node: number, heartbeats: readonly string[]) => Promise<unknown>
 }
@@ -89,7 +89,7 @@ export const watchLeases = (
       const [node, heartbeat] = [Number(row['node']), row['heartbeat'] ?? '0']
       const polls = (before.get(`${node} ${heartbeat}`) ?? -1) + 1
       missed.set(`${node} ${heartbeat}`, polls)
-      if (polls >= kind.missedMax(node)) due.getOrInsert(node, []).push(heartbeat)
+      if (polls >= kind.missedMax(node, row)) due.getOrInsert(node, []).push(heartbeat)
     }
     for (const [node, heartbeats] of due) await expire(node, heartbeats)
   }

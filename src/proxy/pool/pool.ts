@@ -72,6 +72,7 @@ import { StandIns } from './connections/stand-ins.ts'
 import { endSessions } from './drain.ts'
 import { jointControls } from './joint-controls.ts'
 import { alone, type LoginNames, type Member, type Siblings } from './siblings.ts'
+import { releaseStaleListings } from './move/stale-listings.ts'
 import { MoveControl } from './move/control.ts'
 import { renewMarks } from './move/listens.ts'
 import { watchPartitions } from './move/partition.ts'
@@ -735,7 +736,8 @@ class ThreadPool implements Pool {
 
   /** @param options start-up options that precede the client's own */
   async #open(target: Target, poolKey: PoolKey, options: string): Promise<ServerConnection> {
-    const id = this.#counts ? newConnectionId(target.node, this.#options.routes.machine) : undefined
+    const { machine, proxy } = this.#options.routes
+    const id = this.#counts ? newConnectionId(target.node, machine, proxy) : undefined
     const { database } = poolKey
     const parameters = this.#vouchedParameters(poolKey, withOptions(poolKey.parameters, options), id ?? '')
     const login = await this.#credentials.login(target, poolKey, parameters)
@@ -762,7 +764,9 @@ class ThreadPool implements Pool {
       },
     })
     connection.onceClosed(() => {
-      if (id !== undefined) this.#siblings.notify('first', 'forgetConnection', database, id)
+      if (id === undefined) return
+      this.#siblings.notify('first', 'forgetConnection', database, id)
+      releaseStaleListings(connection, this.#context)
     })
     return connection
   }

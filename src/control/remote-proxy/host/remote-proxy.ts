@@ -10,6 +10,7 @@ import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { identityOf } from '../../../backup/history/history.ts'
 import { AllwriteError } from '../../../core/errors.ts'
+import { proxyIdOf } from '../../../login/outcome.ts'
 import { startProxy, type PoolSettings, type Proxy, type ProxyOptions, type ProxyStatus } from '../../../proxy/index.ts'
 import { replaceFileSync } from '../../../wire/durable-file.ts'
 import { database } from '../../config/options.ts'
@@ -143,7 +144,14 @@ export class RemoteProxy implements AsyncDisposable {
       settings: pool,
       ...(tls && { tls: { ...tls, caFile: join(dir, 'root.crt') } }),
     }
-    this.#proxy = await startProxy({ ...proxy, api: this.#source, pooling, runtime: { settings, endpoints: [] }, log })
+    this.#proxy = await startProxy({
+      ...proxy,
+      id: proxyIdOf(this.#upstream.instance),
+      api: this.#source,
+      pooling,
+      runtime: { settings, endpoints: [] },
+      log,
+    })
   }
 
   /** @throws the system's error if a file cannot be written. The proxy must not keep rules that the operator has withdrawn. */

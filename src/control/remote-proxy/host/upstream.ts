@@ -21,7 +21,7 @@ const updateContactsEveryMs = 1_000
 
 export class Upstream implements Disposable {
   readonly #options: UpstreamOptions
-  readonly #instance = randomUUID()
+  readonly instance = randomUUID()
   readonly #contacts = new Map<string, Contact>()
   readonly #timer = setInterval(() => this.#updateContacts(), updateContactsEveryMs)
   #lineage: Lineage | undefined
@@ -90,7 +90,7 @@ export class Upstream implements Disposable {
       contact[Symbol.dispose]()
       this.#contacts.delete(key)
     }
-    const options = { ...this.#options, instance: this.#instance, onChange: () => this.#choose() }
+    const options = { ...this.#options, instance: this.instance, onChange: () => this.#choose() }
     for (const [key, address] of wanted)
       if (!this.#contacts.has(key)) this.#contacts.set(key, new Contact(address, options))
   }

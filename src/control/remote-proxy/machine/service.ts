@@ -11,6 +11,7 @@ import { identityOf } from '../../../backup/history/history.ts'
 import { AllwriteError } from '../../../core/errors.ts'
 import { wholeNumber } from '../../../core/json-schema.ts'
 import { silentMsMax } from '../../../liveness/silence.ts'
+import { proxyIdOf } from '../../../login/outcome.ts'
 import { requestWriteNodeMove, requestWriterTakeover, type ClusterView, type NodeView } from '../../../proxy/index.ts'
 import { nodePort } from '../../config/options.ts'
 import { socketsIn } from '../../data-dir/socket-dir.ts'
@@ -86,6 +87,10 @@ export class RemoteProxies implements Disposable {
     if (proxyTokens.length === 0) return {}
     const all = this.#proxies().flatMap(({ status }) => status ?? [])
     return { proxyTokens, remoteProxies: all.toSorted((one, other) => one.host.localeCompare(other.host)) }
+  }
+
+  get ids(): readonly string[] {
+    return this.#proxies().map(({ instance }) => proxyIdOf(instance))
   }
 
   /** Sends the cluster's state to the gateway and to all proxies. */

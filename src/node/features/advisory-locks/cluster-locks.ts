@@ -49,6 +49,7 @@ export interface ClusterLocksOptions extends LeaseServices {
   readonly onTaken: () => void
   readonly mayList: LockSessionOptions['mayList']
   readonly hasFailed: GoneProxiesOptions['hasFailed']
+  readonly hasProxyExited: (connection: string) => boolean
 }
 
 export interface ClusterLocks {
@@ -154,7 +155,7 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
       locks.update(locks.of(id), states.get(id) ?? freeLock)
   }
 
-  const stopWatching = watchLeases(options, lockLeases(node), onLost)
+  const stopWatching = watchLeases(options, lockLeases(node, options.hasProxyExited), onLost)
   changes.onChange(() => {
     if (locks.all.size > 0) kick()
   })

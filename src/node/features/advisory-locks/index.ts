@@ -13,6 +13,7 @@ async function serve(host: ServingHost): Promise<ServingHooks> {
     ...host.leases('locks', lockTable),
     now: host.now,
     hasFailed: (other) => host.hasFailed(nodeId(other)),
+    hasProxyExited: host.hasProxyExited,
     mayList: () => host.clusterVersion() >= clusterVersions['0.6.0'],
     onTaken: () => log.warn({ database: name }, 'another node expired the advisory locks of this unresponsive node'),
   })

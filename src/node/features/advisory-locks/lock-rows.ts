@@ -178,17 +178,23 @@ const removeNode = (run: Run, node: number, grants?: readonly string[]): Promise
  * Selects the holders of the locks that node $1 waits for, and the parked and orphan holders. The heartbeat includes the lock and its grant
  * generation, because a node that holds each grant only briefly writes no heartbeats.
  */
-const awaitedHoldersSql = `SELECT h.node, concat_ws(' ', b.beats, ${grantSql}) AS heartbeat
+const awaitedHoldersSql = `SELECT h.node, concat_ws(' ', b.beats, ${grantSql}) AS heartbeat,
+       (SELECT string_agg(one ->> 'connection', ',') FROM jsonb_array_elements(l.state -> 'listings') one
+         WHERE one ->> 'node' = h.node) AS connections
   FROM ${lockTable} l CROSS JOIN jsonb_array_elements_text(l.state -> 'holders') h (node)
   LEFT JOIN allwrite.lock_beat b ON b.node = h.node::int4 AND b.node > ${parkedHolder}
  WHERE h.node::int4 <= ${parkedHolder}
     OR l.waited AND l.state -> 'waiting' @> jsonb_build_array(jsonb_build_object('node', $1::int4)) AND h.node::int4 <> $1`
 
-/** The leases of the locks that `waiter` waits for. If one expires, its holder loses all of its locks. Each parked or orphaned lock has its own. */
-export const lockLeases = (waiter: number): LeaseKind => ({
+/**
+ * The leases of the locks that `waiter` waits for. If one expires, its holder loses all of its locks. Each parked or orphaned lock has its
+ * own. If the proxies of an orphaned lock have exited, no pool will park it, so its lease is short.
+ */
+export const lockLeases = (waiter: number, hasProxyExited: (connection: string) => boolean): LeaseKind => ({
   table: lockTable,
   holdersSql: awaitedHoldersSql,
-  missedMax: (holder) => (holder === orphanHolder ? 1 : lockLeaseMs / heartbeatMs),
+  missedMax: (holder, { connections }) =>
+    holder === orphanHolder && connections?.split(',').every(hasProxyExited) ? 1 : lockLeaseMs / heartbeatMs,
   async expire(runInTransaction, node, heartbeats) {
     const run: Run = async (sql, values) => (await runInTransaction(sql, [...values])).rows
     if (node <= parkedHolder) return void (await removeNode(run, node, heartbeats))

@@ -107,6 +107,12 @@ export class ServerConnection {
   counted = 0
   /** The result of fencing the connection, once the pool has started that. See `SessionContext.outcome`. */
   outcome: Promise<number | undefined> | undefined
+  /** True once a borrower has used a session-level advisory lock. The cluster may still list the connection for it (ADR 119). */
+  hasLocked = false
+  /** True if the pool has closed it with a Terminate message, so that a running node releases its locks. */
+  isDismissed = false
+  /** True if a session takes its locks to another connection. */
+  isCarried = false
   /** True if a user has terminated the connection's backend, as with pg_terminate_backend(). */
   terminated = false
   /** The signal with which the backend has crashed during a request, if it has. */
@@ -321,6 +327,7 @@ export class ServerConnection {
    * @param releasesLocks if false, the node gives the pool time to park the borrower's advisory locks (ADR 119)
    */
   destroy(releasesLocks = this.borrower === undefined): void {
+    this.isDismissed ||= releasesLocks && !this.lost
     this.#node.destroy(releasesLocks ? terminate : undefined)
   }
 
@@ -365,6 +372,7 @@ export class ServerConnection {
       this.backend.mayBeSeeded = true
       this.backend.statements.settingsMayChange()
     }
+    if (report.lockChange) this.hasLocked = true
     if (report.plans) this.backend.plannedFor = this.borrower
     if (report.catalogVersion !== undefined || mayRunCode(report)) this.#recordCode(report.catalogVersion)
     if (report.defines !== undefined && isCustomName(report.defines)) this.mark(report.defines)

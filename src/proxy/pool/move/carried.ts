@@ -139,6 +139,7 @@ export class CarriedState {
     const locks = this.locks.possible
     if (setAside || (locks.length === 0 && this.isEmpty)) return server.destroy()
     const added = server.id === undefined || !this.#isListed ? [] : [server.id]
+    server.isCarried ||= added.length > 0
     const connections = [...(this.suspension?.connections ?? []), ...added]
     const claim = { connections, hasLocks: locks.length > 0 || this.suspension?.hasLocks === true }
     const parking =
