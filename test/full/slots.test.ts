@@ -12,6 +12,7 @@ import { assertAllEqual, checksums, waitForQuiescence } from '#testing/equality.
 import { errorOf, outcomeOf } from '#testing/errors.ts'
 import { startPlainServer } from '#testing/plain-server.ts'
 import { changeSilently, connectBypassingAgent } from '#testing/private-server.ts'
+import { signal } from '#testing/processes.ts'
 import { changesOf, connectReplication } from '#testing/replication-client.ts'
 import { until, untilSucceeds } from '#testing/wait.ts'
 import { useCluster } from '../system/rules-cluster.ts'
@@ -187,12 +188,13 @@ test('a poll whose node dies fails with 08007, and is not repeated', { skip }, a
   await using blocker = await connectBypassingAgent(bench.cluster(), 3).then(disposable)
   for (const client of [poller, blocker]) client.on('error', () => undefined)
   await blocker.query('begin read write; select from allwrite.slot for update')
+  const agentPid = (await bench.cluster().status())[2]?.agentPid ?? assert.fail('n3 has no agent')
   const outcome = outcomeOf(poller.query(`select from pg_logical_slot_get_changes('crashed', null, null)`))
   await until('the confirmation waits', async () => (await one(isConfirming, blocker)) === '1')
-  await bench.cluster().command(['kill', 'n3'])
+  // The confirmation waits for only two seconds, which "allwrite kill" can exceed on a busy host.
+  signal(agentPid, 'SIGKILL')
   assert.equal(await outcome, '08007')
   assert.deepEqual(await getIds('crashed', 'crashed'), [1])
-  await bench.cluster().command(['start', 'n3'])
   await bench.serving()
 })
 
