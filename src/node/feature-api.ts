@@ -121,10 +121,10 @@ export { captureSettings, queryOf, type LocalServer } from './server/server.ts'
 export type { SchemaCache } from './schema/schema-cache.ts'
 
 export type { RoundTripResult } from './session/backend/channel.ts'
-export { asciiJson, escapeJson, rejectIfConverted } from './session/backend/client-encoding.ts'
+export { asciiJson, escapeJson, rejectIfConverted } from './session/core/client-encoding.ts'
 export { connectBackend } from './session/backend/connect.ts'
-export type { SessionHandle } from './session/handle.ts'
-export type { BulkLoad, SessionHooks } from './session/hooks.ts'
+export type { SessionHandle } from './session/core/handle.ts'
+export type { BulkLoad, SessionHooks } from './session/core/hooks.ts'
 export {
   awaitResult,
   executeJournaled,
@@ -132,17 +132,13 @@ export {
   runJournaled,
   type JournaledCommand,
 } from './session/journaled-command.ts'
-export { waitOrCancel, whenCancelled, withStatementTimeout } from './session/protocol/cancellable-wait.ts'
+export { waitOrCancel, whenCancelled, withStatementTimeout } from './session/core/cancellable-wait.ts'
 export { changeField, conflictError, errorFrame, withoutContext } from './session/protocol/errors.ts'
-export { wantsNotices } from './session/protocol/response-rewriting.ts'
-export type { BuildResult, SessionUpcalls } from './session/session-options.ts'
+export { wantsNotices } from './session/transaction/response-rewriting.ts'
+export type { BuildResult, SessionUpcalls } from './session/core/session-options.ts'
 export { awaitUnlessCancelled, commitErrorOrRetry, errorOf } from './session/transaction/non-transactional-steps.ts'
 export { StatementReservation } from './session/transaction/reservation-after-conflicts.ts'
-export {
-  TransactionAborted,
-  type Failure,
-  type Transaction as SessionTransaction,
-} from './session/transaction/state.ts'
+export { TransactionAborted, type Failure, type Transaction as SessionTransaction } from './session/core/state.ts'
 
 export {
   cancelUntilSettled,

@@ -125,11 +125,16 @@ test('a tier imports only from the tiers before it', () => {
   deepEqual(wrong, [])
 })
 
-/** The modules of two tiers. Each may import only from those before it (docs/design/README.md). */
+/** The modules of some directories. Each may import only from those before it (docs/design/README.md). */
 const moduleOrders = {
   node: `util status.ts contract.ts parser catalog statement capture apply recovery order server schema session coordination
     replication api join feature.ts feature-api.ts features features.ts reservations database monitor node.ts start-node.ts saturation
     clients`,
+  'node/session':
+    'protocol backend core transaction procedures departure.ts journaled-command.ts batching requests session.ts',
+  'proxy/pool': `conflicts traffic.ts settings.ts errors.ts credentials.ts messages statements siblings.ts connections cancels.ts state
+    admission transaction context.ts router.ts carried session move replay replication.ts rebalancer.ts drain.ts activity.ts
+    administration.ts joint-controls.ts pool-keys.ts stand-ins.ts requests.ts pool.ts index.ts`,
   control: `json.ts terminal.ts ipc model config events.ts data-dir logs http control-socket processes members registry migrations
     upgrade regions peers disruption machines operations settings rotation recovery backups cluster-parts.ts remote-proxy
     rds routes supervisor shell cli`,
@@ -138,14 +143,15 @@ const moduleOrders = {
 const isProduct = ({ path, isTest }: Source): boolean => !isTest && !/(^|\/)testing\//.test(path)
 const targetsOf = ({ path, text }: Source): string[] => importsOf(text).map((name) => join(dirname(path), name))
 
-for (const [tier, order] of Object.entries(moduleOrders))
-  test(`a module of src/${tier} imports only from the modules before it`, () => {
-    const rankOf = (path: string): number => order.split(/\s+/).indexOf(path.split('/')[1] ?? '')
+for (const [directory, order] of Object.entries(moduleOrders))
+  test(`a module of src/${directory} imports only from the modules before it`, () => {
+    const isInside = (path: string): boolean => path.startsWith(`${directory}/`)
+    const rankOf = (path: string): number => order.split(/\s+/).indexOf(relative(directory, path).split('/')[0] ?? '')
     const wrong = sources
-      .filter((source) => isProduct(source) && tierOf(source.path) === tier)
+      .filter((source) => isProduct(source) && isInside(source.path))
       .flatMap((source) =>
         targetsOf(source)
-          .filter((target) => tierOf(target) === tier && (rankOf(target) < 0 || rankOf(target) > rankOf(source.path)))
+          .filter((target) => isInside(target) && (rankOf(target) < 0 || rankOf(target) > rankOf(source.path)))
           .map((target) => `${source.path} imports ${target}`),
       )
     deepEqual(wrong, [])

@@ -34,7 +34,13 @@ import type { SessionHost } from '../feature.ts'
 import type { ReplicationOptions } from '../replication/relay.ts'
 import type { FunctionOids } from '../session/backend/functions.ts'
 import type { ProcedureServices } from '../session/procedures/services.ts'
-import type { PoolServices, RegionCalls, Session, SessionOptions, UpcallRelay } from '../session/session-options.ts'
+import type {
+  PoolServices,
+  RegionCalls,
+  Session,
+  SessionOptions,
+  UpcallRelay,
+} from '../session/core/session-options.ts'
 import type { CatalogFacts, QueryEffects } from '../statement/contract.ts'
 import type { Query } from '../util/query.ts'
 import type { Crash } from '../server/crash.ts'

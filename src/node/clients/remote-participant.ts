@@ -12,7 +12,7 @@ import type { Position } from '../../core/ids.ts'
 import type { Remote } from '../../threads/link.ts'
 import type { Conflict, NodeApi, Outcome, Participant, Submission } from '../contract.ts'
 import type { Submissions } from '../order/submissions.ts'
-import type { SharedStatus } from '../session/shared-status.ts'
+import type { SharedStatus } from '../session/core/shared-status.ts'
 import type { SessionControl, SubmitRequest } from './protocol.ts'
 
 export interface RemoteParticipantOptions {

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { Session, SessionUpcalls } from '../session/session-options.ts'
+import type { Session, SessionUpcalls } from '../session/core/session-options.ts'
 import type { Query } from '../util/query.ts'
 import { createUpcallTracker, parseUpcallNotice, type UpcallRequest } from './upcall.ts'
 

@@ -6,7 +6,7 @@
  */
 import type { ErrorFields } from '../../wire/pgwire/errors.ts'
 import type { Condition } from '../contract.ts'
-import type { SessionUpcalls } from '../session/session-options.ts'
+import type { SessionUpcalls } from '../session/core/session-options.ts'
 import type { Query } from '../util/query.ts'
 import { upcallSqlState } from '../catalog/sql/builtins.ts'
 

@@ -30,7 +30,7 @@ import { sqlOriginName } from '../recovery/progress.ts'
 import type { LocalServer } from '../server/server.ts'
 import { postgresError } from '../server/postgres-error.ts'
 import { awaitResult } from '../session/journaled-command.ts'
-import type { BuildResult } from '../session/session-options.ts'
+import type { BuildResult } from '../session/core/session-options.ts'
 import type { NodeLog } from '../status.ts'
 
 /** The interval between checks whether all connections to a database have ended, in ms. */

@@ -7,7 +7,7 @@
 import type { QualifiedName, Relation } from '../catalog/relations.ts'
 import type { ObjectName } from '../catalog/renames.ts'
 import type { RoundTripResult } from '../session/backend/channel.ts'
-import type { SessionHandle } from '../session/handle.ts'
+import type { SessionHandle } from '../session/core/handle.ts'
 import type { ChangedTable, CopiedTables, WriteStatement } from '../statement/contract.ts'
 import type { Query } from '../util/query.ts'
 import { tableArguments } from './statement.ts'

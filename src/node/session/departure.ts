@@ -10,8 +10,8 @@ import { readQuery } from '../../wire/pgwire/messages.ts'
 import type { Pins } from '../../wire/pgwire/placement.ts'
 import type { Conflict } from '../contract.ts'
 import { isPoolQuery } from '../statement/read-only-proof.ts'
-import type { Core } from './core.ts'
-import { batchTypes } from './protocol/batch.ts'
+import type { Core } from './core/core.ts'
+import { batchTypes } from './transaction/batch.ts'
 
 /** How long a pool has to close a connection that is in no transaction, in ms. */
 const poolGraceMs = 1_000

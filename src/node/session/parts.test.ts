@@ -9,7 +9,7 @@ import { conflictError, shiftPosition, withoutOwnContext } from './protocol/erro
 import { StatementNames } from './protocol/names.ts'
 import { BufferedOutput, bufferedBytesMax } from './protocol/output-buffer.ts'
 import type { ClassifiedStatement } from '../statement/contract.ts'
-import { RequestedReadOnly } from './transaction/read-only-setting.ts'
+import { RequestedReadOnly } from './core/read-only-setting.ts'
 
 const harmless: ClassifiedStatement = {
   kind: 'readOnly',

@@ -18,7 +18,7 @@ import {
 import type { Conflict, Outcome, Submission } from '../contract.ts'
 import { fakeSession, type FakeSession } from './testing/fake-backend.ts'
 import { eventually, show, FakeNodeApi } from './testing/fixtures.ts'
-import { isCertainlySingleStatement } from './backend/single-statement.ts'
+import { isCertainlySingleStatement } from './transaction/single-statement.ts'
 
 const conflict: Conflict = {
   table: 'public.t',

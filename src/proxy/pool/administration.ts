@@ -17,7 +17,7 @@ import {
   type Snapshot,
 } from '../admin/index.ts'
 import type { EndpointRoutes } from '../contract.ts'
-import type { Contention } from './routing/contention.ts'
+import type { Contention } from './conflicts/contention.ts'
 import type { Connections, PoolKey } from './connections/connections.ts'
 import type { ServerConnection } from './connections/server-connection.ts'
 import { namedCount } from './statements/statements.ts'

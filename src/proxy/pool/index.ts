@@ -9,5 +9,5 @@
  */
 export { createPool, type ClientInfo, type Pool, type PoolOptions } from './pool.ts'
 export { CommitProgress } from './connections/commit-progress.ts'
-export type { FailoverCounts } from './session/context.ts'
+export type { FailoverCounts } from './context.ts'
 export { validatePoolSettings, settingFromText, type PoolSettings } from './settings.ts'

@@ -4,7 +4,7 @@
  * @module
  */
 import { addTotals, type Controls, type PoolEntry, type Snapshot } from '../admin/snapshot.ts'
-import { mergeHotTables } from './routing/contention.ts'
+import { mergeHotTables } from './conflicts/contention.ts'
 import type { Siblings } from './siblings.ts'
 
 const mergePools = (entries: readonly PoolEntry[]): PoolEntry[] => {

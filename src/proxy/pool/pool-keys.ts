@@ -9,7 +9,7 @@ import type { StartupMessage } from '../../wire/pgwire/startup.ts'
 import type { Connections, PoolKey } from './connections/connections.ts'
 import type { LoginState } from './connections/login-check.ts'
 import { LoginDefaults } from './connections/login-defaults.ts'
-import { DeclinedQueries } from './routing/read-prediction.ts'
+import { DeclinedQueries } from './statements/read-prediction.ts'
 import { alone, type Siblings } from './siblings.ts'
 import type { TrafficRegistry } from './traffic.ts'
 

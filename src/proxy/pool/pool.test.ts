@@ -8,7 +8,7 @@ import { reportMessage } from '../../wire/pgwire/report.ts'
 import type { EndpointRoutes } from '../contract.ts'
 import { fakeCluster, fakePool, password } from './testing/fake-node.ts'
 import { openPool, type Pool, type PoolOptions } from '../testing/standalone.ts'
-import { recordedBytesMax } from './replay/recording.ts'
+import { recordedBytesMax } from './transaction/recording.ts'
 import { cancel, until } from './testing/helpers.ts'
 
 type Fakes = Awaited<ReturnType<typeof fakeCluster>>

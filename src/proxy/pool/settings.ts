@@ -7,7 +7,7 @@
 import { parseDurationMs } from '../../core/duration.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { parseRouting, readsValues, routingValues } from '../../core/routing.ts'
-import { isConflictPattern } from './replay/conflict.ts'
+import { isConflictPattern } from './conflicts/conflict.ts'
 
 export interface PoolSettings {
   /** The maximum number of connections per node, as a percentage of {@link nodeConnectionsMax}. */

@@ -7,8 +7,7 @@
 import type { Census, ClientCount } from '../../login/client-counts.ts'
 import type { ThreadPlace } from '../../threads/group.ts'
 import type { RoleKeys } from './credentials.ts'
-import type { MarkRange } from './move/control.ts'
-import type { Notification } from './move/notification-cursor.ts'
+import type { MarkRange, Notification } from './messages/notifications.ts'
 import type { Controls } from '../admin/index.ts'
 import type { Target } from '../contract.ts'
 
@@ -36,7 +35,7 @@ export interface Member {
   learnKeys(news: RoleKeys): void
   retireKeys(): void
   hasClients(database: string): boolean
-  /** See connections/stand-ins.ts. */
+  /** See stand-ins.ts. */
   hasBackend(key: string): boolean
   endClients(key: string): void
   awaitStandIns(): Promise<void>

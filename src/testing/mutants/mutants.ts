@@ -379,14 +379,14 @@ export const mutants: readonly Mutant[] = [
   },
   {
     name: 'a proof survives a schema change during its transaction',
-    file: 'node/session/transaction/proven-code.js',
+    file: 'node/session/core/proven-code.js',
     original: 'this.#core.work.provenCode && this.isOutdated',
     replacement: 'false',
     caughtBy: outdatedProof('a function that is replaced while its caller runs gets all checks'),
   },
   {
     name: 'a proof is used although opaque code may have created a temporary object',
-    file: 'node/session/transaction/proven-code.js',
+    file: 'node/session/core/proven-code.js',
     original: 'if (this.mayBeShadowed)',
     replacement: 'if (false)',
     caughtBy: outdatedProof('a temporary view that shadows a function’s table voids the proof'),
@@ -518,14 +518,14 @@ export const mutants: readonly Mutant[] = [
   },
   {
     name: 'a session gets the settings of the previous one',
-    file: 'proxy/pool/session/state.js',
+    file: 'proxy/pool/state/state.js',
     original: "name !== 'role' && !wants.has(name)",
     replacement: 'false',
     caughtBy: poolTest('pool', 'settings follow their session and do not leak to other sessions'),
   },
   {
     name: 'a session gets the sequence values of the previous one',
-    file: 'proxy/pool/session/restore-state.js',
+    file: 'proxy/pool/state/restore-state.js',
     original: "['DISCARD SEQUENCES']",
     replacement: '[]',
     caughtBy: poolTest('pool', 'a session’s sequence values are discarded before another session uses the connection'),

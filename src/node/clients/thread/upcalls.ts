@@ -8,7 +8,7 @@ import type { Position } from '../../../core/ids.ts'
 import type { Remote } from '../../../threads/link.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { upcallSqlState } from '../../catalog/sql/builtins.ts'
-import type { UpcallRelay } from '../../session/session-options.ts'
+import type { UpcallRelay } from '../../session/core/session-options.ts'
 import type { SessionService } from '../protocol.ts'
 
 type State = ReturnType<SessionService['upcallState']>

@@ -1,7 +1,7 @@
 /**
  * Exported snapshots. A snapshot exists on one server only, so its identifier names the node (schema.sql). On that
  * node, SET TRANSACTION SNAPSHOT runs with the server's own identifier. On any other node it fails, and the pool then
- * moves the transaction (proxy/pool/replay/snapshot-import.ts).
+ * moves the transaction (proxy/pool/conflicts/snapshot-import.ts).
  *
  * @module
  */

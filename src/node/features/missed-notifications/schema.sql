@@ -1,4 +1,4 @@
-/** What a pool needs to continue a listener on another node (missed.ts, proxy/pool/move/listens.ts). */
+/** What a pool needs to continue a listener on another node (missed.ts, proxy/pool/carried/listens.ts). */
 
 CREATE OR REPLACE FUNCTION pg_catalog.pg_listening_channels() RETURNS SETOF text
 LANGUAGE sql STABLE STRICT PARALLEL RESTRICTED ROWS 10 AS $$

@@ -8,7 +8,7 @@ import { backendType } from '../../../wire/pgwire/frames.ts'
 import { describe, sync } from '../../../wire/pgwire/messages.ts'
 import { agentStatementMessages } from '../backend/agent-statements.ts'
 import { hiddenRoundTrip } from '../backend/channel.ts'
-import type { Core } from '../core.ts'
+import type { Core } from '../core/core.ts'
 import type { StatementDescription } from '../protocol/names.ts'
 
 /** A message's type and length. */

@@ -18,8 +18,8 @@
  *
  * @module
  */
-import type { Core } from '../core.ts'
-import { wasKilled } from '../backend/killed.ts'
+import type { Core } from '../core/core.ts'
+import { wasKilled } from '../transaction/killed.ts'
 import type { Settings } from '../backend/settings-cache.ts'
 import type { BatchTarget } from '../../statement/contract.ts'
 import type { BatchedStatement } from './member.ts'

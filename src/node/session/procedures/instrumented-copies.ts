@@ -11,8 +11,8 @@
 import { AllwriteError } from '../../../core/errors.ts'
 import { isCancel } from '../../../wire/pgwire/errors.ts'
 import { errorOf } from '../transaction/non-transactional-steps.ts'
-import { asciiJson, rejectIfConverted } from '../backend/client-encoding.ts'
-import type { Core } from '../core.ts'
+import { asciiJson, rejectIfConverted } from '../core/client-encoding.ts'
+import type { Core } from '../core/core.ts'
 import type { WriteStatement } from '../../statement/contract.ts'
 import { parse } from '../../parser/parser.ts'
 import {

@@ -23,7 +23,7 @@ import {
   readyForQuery,
 } from '../../../wire/pgwire/messages.ts'
 import { noUpcalls, type TestOptions, testFeatures, RawClient } from './fixtures.ts'
-import type { SessionOptions } from '../session-options.ts'
+import type { SessionOptions } from '../core/session-options.ts'
 import { runSession, type Session } from '../session.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
 import { createStatementClassifier, loadParser, emptyCatalogFacts } from '../../statement/index.ts'

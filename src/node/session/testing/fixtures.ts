@@ -16,7 +16,7 @@ import { cancelRequest, startupMessage } from '../../../wire/pgwire/login-messag
 import { query } from '../../../wire/pgwire/messages.ts'
 import { runSession, type SessionFeatures, type Session } from '../session.ts'
 import type { ProcedureServices } from '../procedures/services.ts'
-import type { SessionOptions, UpcallRelay } from '../session-options.ts'
+import type { SessionOptions, UpcallRelay } from '../core/session-options.ts'
 import type { Publishers } from '../../features/subscriptions/contract.ts'
 import type { NodeApi, Outcome, Participant, Submission } from '../../contract.ts'
 import type { SessionHost } from '../../feature.ts'

@@ -9,7 +9,7 @@ import { backendType, type FrameSink } from '../../../wire/pgwire/frames.ts'
 import { executeUnnamed, textParameters } from '../../../wire/pgwire/batches.ts'
 import { sync } from '../../../wire/pgwire/messages.ts'
 import type { RoundTripResult } from '../backend/channel.ts'
-import type { Core } from '../core.ts'
+import type { Core } from '../core/core.ts'
 import { PreparedBatch, type AgentPreparedStatements } from '../backend/prepared.ts'
 
 /**

@@ -5,8 +5,8 @@
  * @module
  */
 import type { ClassifiedStatement } from '../../statement/contract.ts'
-import type { Core } from '../core.ts'
-import { reclassify } from '../protocol/decode-sql.ts'
+import type { Core } from '../core/core.ts'
+import { reclassify } from '../core/decode-sql.ts'
 
 const needsMoreChecks = (core: Core, statement: ClassifiedStatement | undefined): boolean => {
   if (statement?.kind !== 'write' && statement?.kind !== 'readOnly') return statement?.kind !== 'setting'

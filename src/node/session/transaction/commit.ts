@@ -17,13 +17,13 @@ import { AllwriteError, assert, cancelledError } from '../../../core/errors.ts'
 import type { Position } from '../../../core/ids.ts'
 import { fieldsOfError } from '../../../wire/pgwire/errors.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
-import { terminateMsMax } from './abort.ts'
+import { terminateMsMax } from '../core/abort.ts'
 import { errorFrame, outcomeUnknownError, settingsKeptError, undecodableWriteError } from '../protocol/errors.ts'
 import { captureFast, captureWithRowLocks } from './capture-call.ts'
 import { watchClassification } from './classification-watch.ts'
 import type { Plan } from '../../statement/plan.ts'
 import { captureDeferred, closeCursors, mayTriggersWrite, PausedCommit } from './paused-commit.ts'
-import { isInReadOnlySavepoint, releaseSavepoints } from '../backend/read-only-savepoints.ts'
+import { isInReadOnlySavepoint, releaseSavepoints } from './read-only-savepoints.ts'
 import { BackendLost, hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
 import {
   becameReadOnlyError,
@@ -35,8 +35,8 @@ import {
   type Submission,
 } from '../../contract.ts'
 import { encodeAgentStatement } from '../backend/agent-statements.ts'
-import { announceCommit, reportCommit, reportSequenceValues } from '../protocol/pool-reports.ts'
-import type { Core } from '../core.ts'
+import { announceCommit, reportCommit, reportSequenceValues } from '../core/pool-reports.ts'
+import type { Core } from '../core/core.ts'
 import type { TransactionModes } from '../../statement/contract.ts'
 import { beginText } from '../../statement/transaction.ts'
 import {
@@ -46,7 +46,7 @@ import {
   type EndResult,
   type Failure,
   type Transaction,
-} from './state.ts'
+} from '../core/state.ts'
 import { firstResult } from '../../util/hooks.ts'
 import { preparedName } from '../../server/prepared-transactions.ts'
 import { catchUpBriefly } from './retry.ts'

@@ -6,7 +6,7 @@
  */
 import { isParseSetting } from '../../../wire/pgwire/parse-settings.ts'
 import type { RoundTripResult } from '../backend/channel.ts'
-import type { Core } from '../core.ts'
+import type { Core } from '../core/core.ts'
 import type {
   ClassifiedStatement,
   ReadOnlyStatement,
@@ -15,11 +15,11 @@ import type {
 } from '../../statement/contract.ts'
 import { isPoolQuery } from '../../statement/read-only-proof.ts'
 import { isJournaled, setsIsolation, type Changes, type Plan } from '../../statement/plan.ts'
-import { hasCodedParameters, isStillReadOnly } from '../protocol/bound-statement.ts'
-import { reclassify } from '../protocol/decode-sql.ts'
-import { reportCode } from '../protocol/confined-code.ts'
-import { recordLock } from './session-locks.ts'
-import { recordAllocation } from './proven-code.ts'
+import { hasCodedParameters, isStillReadOnly } from '../core/bound-statement.ts'
+import { reclassify } from '../core/decode-sql.ts'
+import { reportCode } from './confined-code.ts'
+import { recordLock } from '../core/session-locks.ts'
+import { recordAllocation } from '../core/proven-code.ts'
 
 const cursorCommands: ReadonlySet<string> = new Set(['FETCH', 'MOVE', 'CLOSE CURSOR', 'CLOSE CURSOR ALL'])
 const queryCommands: ReadonlySet<string> = new Set(['SELECT', 'INSERT', 'UPDATE', 'DELETE', 'MERGE'])

@@ -17,17 +17,17 @@ import {
   noTransactionNotice,
 } from '../protocol/errors.ts'
 import { noticeResponse, type ErrorFields } from '../../../wire/pgwire/errors.ts'
-import { waitOrCancel } from '../protocol/cancellable-wait.ts'
+import { waitOrCancel } from '../core/cancellable-wait.ts'
 import type { RoundTripResult } from '../backend/channel.ts'
 import type { Conflict } from '../../contract.ts'
-import type { Core } from '../core.ts'
+import type { Core } from '../core/core.ts'
 import { lockTablesInAdvance, needsLocksInAdvance } from './lock-first.ts'
 import { awaitsLockPosition, recordLockingPosition, waitForLockPosition } from './locking-statements.ts'
-import { ineffectiveCommandOf } from './implicit.ts'
+import { ineffectiveCommandOf } from '../core/implicit.ts'
 import { admitStatement } from './external-calls.ts'
 import { recordEffects, reportPrepared } from './effects.ts'
 import { catchUpBriefly, retriesMax, mayBeStaleReadError, type RequestResult } from './retry.ts'
-import { isWithheld, wantsNotices, withheldError } from '../protocol/response-rewriting.ts'
+import { isWithheld, wantsNotices, withheldError } from './response-rewriting.ts'
 import {
   isJournaled,
   isMaintenance,
@@ -43,9 +43,9 @@ import {
 } from '../../statement/plan.ts'
 import type { ClassifiedStatement, TransactionModes } from '../../statement/contract.ts'
 import { beginText, modesText } from '../../statement/transaction.ts'
-import { TransactionAborted, type EndResult } from './state.ts'
+import { TransactionAborted, type EndResult } from '../core/state.ts'
 import { firstResult } from '../../util/hooks.ts'
-import { recordStatement } from '../activity.ts'
+import { recordStatement } from '../core/activity.ts'
 
 /** The outcome of one step of a request. A defined result ends the request. */
 export type Step = RequestResult | undefined

@@ -7,8 +7,8 @@
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import { anyCode, eventTriggers } from '../../statement/code/summary.ts'
 import type { ClassifiedStatement, Reach } from '../../statement/contract.ts'
-import type { Core } from '../core.ts'
-import { reclassify } from '../protocol/decode-sql.ts'
+import type { Core } from '../core/core.ts'
+import { reclassify } from '../core/decode-sql.ts'
 import { writeNodeMovedError } from '../protocol/errors.ts'
 
 const rejection = (call: string, detail: string): AllwriteError =>

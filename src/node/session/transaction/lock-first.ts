@@ -13,7 +13,7 @@ import type { AdvanceLock } from '../../statement/contract.ts'
 import type { Plan } from '../../statement/plan.ts'
 import { withoutContext } from '../protocol/errors.ts'
 import type { RoundTripResult } from '../backend/channel.ts'
-import type { Core } from '../core.ts'
+import type { Core } from '../core/core.ts'
 
 const locksOf = (plans: readonly Plan[]): readonly AdvanceLock[] =>
   plans.flatMap(({ statement }) => (statement?.kind === 'write' && statement.schemaTables?.first) || [])

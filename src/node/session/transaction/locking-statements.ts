@@ -5,10 +5,10 @@
  * @module
  */
 import { position } from '../../../core/ids.ts'
-import type { Core } from '../core.ts'
+import type { Core } from '../core/core.ts'
 import type { Plan } from '../../statement/plan.ts'
-import { reclassify } from '../protocol/decode-sql.ts'
-import { seesRows } from './state.ts'
+import { reclassify } from '../core/decode-sql.ts'
+import { seesRows } from '../core/state.ts'
 
 /**
  * Replaces `Core.recordEarlyPosition`. If the statement only locks rows, is alone in its request and is the first of an

@@ -7,11 +7,11 @@
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { conflictError } from '../protocol/errors.ts'
-import { ClientGone } from '../protocol/copy.ts'
-import type { SessionHandle } from '../handle.ts'
+import { ClientGone } from './copy.ts'
+import type { SessionHandle } from '../core/handle.ts'
 import { firstResult } from '../../util/hooks.ts'
 import { retriesMax } from './retry.ts'
-import type { Failure } from './state.ts'
+import type { Failure } from '../core/state.ts'
 
 /** Converts a server error. An error that PL/pgSQL has re-raised reports a missing detail as an empty string. */
 export const errorOf = ({ message, sqlState, detail, hint }: ErrorFields): AllwriteError =>

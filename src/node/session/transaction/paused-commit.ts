@@ -16,7 +16,7 @@ import { sampleLate } from '../../contract.ts'
 import { parse } from '../../parser/parser.ts'
 import { encodeAgentStatement } from '../backend/agent-statements.ts'
 import { essentialRoundTrip, hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
-import type { Core } from '../core.ts'
+import type { Core } from '../core/core.ts'
 
 /** The capture call's result if the transaction must be captured inside its COMMIT. */
 export const captureDeferred = 'deferred'

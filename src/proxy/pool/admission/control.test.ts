@@ -4,7 +4,7 @@ import { setImmediate as settle } from 'node:timers/promises'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { query } from '../../../wire/pgwire/messages.ts'
 import type { PoolKey } from '../connections/connections.ts'
-import { freshState } from '../session/state.ts'
+import { freshState } from '../state/state.ts'
 import { AdmissionControl, SessionAdmission } from './control.ts'
 
 /** Node 1 has two cores, and therefore three slots in each queue. */

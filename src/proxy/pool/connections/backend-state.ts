@@ -1,5 +1,5 @@
 /**
- * The state that sessions have left on a backend. The next borrower replaces it with its own (session/restore-state.ts).
+ * The state that sessions have left on a backend. The next borrower replaces it with its own (state/restore-state.ts).
  *
  * @module
  */
@@ -33,7 +33,7 @@ export class BackendState {
    * A session may use the backend only if it has left the same traces itself.
    */
   readonly marks = new Set<string>()
-  /** The search paths under which the backend has run functions or triggers that may leave more than plans (session/compiled-functions.ts). */
+  /** The search paths under which the backend has run functions or triggers that may leave more than plans (state/compiled-functions.ts). */
   readonly paths = new Set<string>()
   /** The catalog version at which no function depended on the path. */
   isPathFreeAt: number | undefined
@@ -43,7 +43,7 @@ export class BackendState {
   catalogVersion: number | undefined
   /** See `Traces.schemaChangedAt`. */
   schemaChangedAt = 0
-  /** The names that functions may define as settings (session/defined-settings.ts). */
+  /** The names that functions may define as settings (state/defined-settings.ts). */
   functionCandidates: { readonly catalogVersion: number | undefined; readonly names: readonly string[] } | undefined
   /** The settings that a session has made, by name. */
   readonly applied = new Map<string, string>()

@@ -27,7 +27,7 @@ import type { LoginDefaults } from './login-defaults.ts'
 import { NodeConnections, OpenFailure, waitWithTimeout } from './node-connections.ts'
 import type { Borrower, ServerConnection } from './server-connection.ts'
 import { connectionsMax, idleConnectionsMax, keepsBackends, type PoolSettings } from '../settings.ts'
-import type { DeclinedQueries } from '../routing/read-prediction.ts'
+import type { DeclinedQueries } from '../statements/read-prediction.ts'
 import { alone, type LoginNames, type Siblings } from '../siblings.ts'
 import { Quota } from './quota.ts'
 import type { Traffic } from '../traffic.ts'
@@ -52,7 +52,7 @@ export interface PoolKey {
   readonly declined: DeclinedQueries
   /** Set once a READ ONLY transaction has had to move after its start. From then on, they all run on the write node. */
   readsBlocksOnWriteNode?: boolean
-  /** Set once a function has been found whose variables may depend on `search_path` (session/compiled-functions.ts). */
+  /** Set once a function has been found whose variables may depend on `search_path` (state/compiled-functions.ts). */
   functionsDependOnPath?: boolean
   /** Counters shared by all pool keys with this role and database. */
   readonly traffic: Traffic

@@ -21,7 +21,7 @@ import {
   unusedStatementName,
   type Description,
   type InternalResponse,
-} from './responses.ts'
+} from '../messages/responses.ts'
 
 /** Thrown when the server connection has been lost. */
 export class ConnectionLost extends Error {

@@ -6,8 +6,8 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import { poolSelect } from '../../../wire/pgwire/traces.ts'
-import { firstStatementError } from './responses.ts'
-import { fromHex, hexQuery } from '../session/encoding.ts'
+import { firstStatementError } from '../messages/responses.ts'
+import { fromHex, hexQuery } from '../messages/encoding.ts'
 import type { ServerConnection } from './server-connection.ts'
 
 const equals = 'OPERATOR(pg_catalog.=)'

@@ -31,7 +31,7 @@ import type { Target } from '../../contract.ts'
 import { BackendState, isCustomName, pathsMax, type SessionTraces } from './backend-state.ts'
 import { VisiblePosition, type CommitProgress } from './commit-progress.ts'
 import { Exchange } from './exchange.ts'
-import { emptyResponse, framesOf, type InternalResponse } from './responses.ts'
+import { emptyResponse, framesOf, type InternalResponse } from '../messages/responses.ts'
 
 export { ConnectionLost } from './exchange.ts'
 
@@ -90,7 +90,7 @@ export class ServerConnection {
   borrower: Borrower | undefined
   /** The session for which the pool keeps the connection. */
   owner: Borrower | undefined
-  /** True if the agent counts the connection as using it as the write node (routing/claim.ts). */
+  /** True if the agent counts the connection as using it as the write node (session/claim.ts). */
   hasClaimed = false
   /** True if no other node had claims at that time, so that this one has all commits of its predecessors. */
   isClaimFinal = false

@@ -9,10 +9,10 @@
  */
 import { noticeResponse } from '../../../wire/pgwire/errors.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
-import { claimConnection } from '../routing/claim.ts'
+import { claimConnection } from '../session/claim.ts'
 import type { Pending, PooledSession } from '../session/session.ts'
-import { nextMark } from './listens.ts'
-import { pinsOf } from './mobility.ts'
+import { nextMark } from '../carried/listens.ts'
+import { pinsOf } from '../carried/mobility.ts'
 import { resumeSession, uninterrupted } from './resume.ts'
 
 /** Call it while a pinned session is outside a transaction. Returns undefined if the session can continue on its connection. */

@@ -18,10 +18,10 @@ import {
 import type { MessageKind } from '../../../wire/pgwire/protocol-state.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
 import { errorFrame, partlyCommittedError, procedureLostError } from '../errors.ts'
-import { SessionEnd } from '../session/context.ts'
-import { frontend } from '../session/frames.ts'
+import { SessionEnd } from '../context.ts'
+import { frontend } from '../messages/frames.ts'
 import type { PooledSession } from '../session/session.ts'
-import { summaryOf, type RecordedRequest } from './recording.ts'
+import { summaryOf, type RecordedRequest } from '../transaction/recording.ts'
 
 /** @param count the connection's number of commits. @throws SessionEnd */
 export function reportCommitted(

@@ -10,9 +10,9 @@
  */
 import { quoteLiteral, quoteString } from '../../../core/quote.ts'
 import { backendType } from '../../../wire/pgwire/frames.ts'
-import { comparableDescription, forEachColumn, framesOf, valuesOf } from '../connections/responses.ts'
+import { comparableDescription, forEachColumn, framesOf, valuesOf } from '../messages/responses.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
-import type { RestoredSequences } from '../session/sequence-values.ts'
+import type { RestoredSequences } from '../state/sequence-values.ts'
 
 interface Column {
   readonly table: number

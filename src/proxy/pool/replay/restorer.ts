@@ -7,11 +7,11 @@
 import { mayBindClockInput } from '../../../wire/pgwire/clock-input.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
-import { frontend } from '../session/frames.ts'
-import { sequenceChanges } from '../session/restore-state.ts'
-import type { RestoredSequences, SequenceValues } from '../session/sequence-values.ts'
+import { frontend } from '../messages/frames.ts'
+import { sequenceChanges } from '../state/restore-state.ts'
+import type { RestoredSequences, SequenceValues } from '../state/sequence-values.ts'
 import type { PooledSession } from '../session/session.ts'
-import { summaryOf, type RecordedRequest } from './recording.ts'
+import { summaryOf, type RecordedRequest } from '../transaction/recording.ts'
 import { restoreRows } from './restore-rows.ts'
 
 const executing = new Set([frontend.query, frontend.execute])

@@ -3,7 +3,7 @@ import { test } from 'node:test'
 import { AllwriteError } from '../../../core/errors.ts'
 import { PlacementFlag } from '../../../wire/pgwire/placement.ts'
 import { ConnectionLost } from '../connections/server-connection.ts'
-import { SessionEnd } from '../session/context.ts'
+import { SessionEnd } from '../context.ts'
 import type { PooledSession } from '../session/session.ts'
 import { showOnWriteNode } from './show-commit.ts'
 

@@ -10,7 +10,7 @@ import { PlacementFlag } from '../../../wire/pgwire/placement.ts'
 import { NoNodeError } from '../connections/connections.ts'
 import { ConnectionLost } from '../connections/server-connection.ts'
 import { errorFrame } from '../errors.ts'
-import { SessionEnd } from '../session/context.ts'
+import { SessionEnd } from '../context.ts'
 import type { PooledSession } from '../session/session.ts'
 
 const retryMs = 100

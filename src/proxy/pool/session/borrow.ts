@@ -6,14 +6,14 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import type { CurrentNode, BorrowRequest } from '../connections/connections.ts'
-import { NodeLaggingError, restoreSessionState } from './restore-state.ts'
+import { NodeLaggingError, restoreSessionState } from '../state/restore-state.ts'
 import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
-import { claimConnection } from '../routing/claim.ts'
-import { checkCompiledFunctions } from './compiled-functions.ts'
-import { SessionEnd } from './context.ts'
+import { claimConnection } from './claim.ts'
+import { checkCompiledFunctions } from '../state/compiled-functions.ts'
+import { SessionEnd } from '../context.ts'
 import type { SetAsideConnection, PooledSession } from './session.ts'
 import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
-import { isAscii } from './encoding.ts'
+import { isAscii } from '../messages/encoding.ts'
 import { nodeLagTimeoutError } from '../errors.ts'
 
 /**
@@ -35,7 +35,7 @@ export function borrowConnection(session: PooledSession, first?: ClientFrame): P
 }
 
 /**
- * Returns a pinned session to its own connection, after a transaction on another one (replay/snapshot-import.ts).
+ * Returns a pinned session to its own connection, after a transaction on another one (conflicts/snapshot-import.ts).
  * @throws ConnectionLost; AllwriteError if the session's state cannot be restored
  */
 export async function returnToSetAside(session: PooledSession, { server, pins }: SetAsideConnection): Promise<void> {

@@ -9,11 +9,11 @@ import { describe, readParse, readTarget, Status, sync } from '../../../wire/pgw
 import type { MessageKind } from '../../../wire/pgwire/protocol-state.ts'
 import type { Done } from '../connections/exchange.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
-import { dependsOnSettings, sessionSettingsOf, showSettings } from '../statements/parse-settings.ts'
-import { needsOf, restoreStatements } from '../statements/restore.ts'
+import { dependsOnSettings, sessionSettingsOf, showSettings } from '../state/parse-settings.ts'
+import { needsOf, restoreStatements } from '../state/restore-statements.ts'
 import { keyOf, type SessionStatements, type Statement } from '../statements/statements.ts'
-import { encodingName } from './encoding.ts'
-import { frontend, kindsOf } from './frames.ts'
+import { encodingName } from '../messages/encoding.ts'
+import { frontend, kindsOf } from '../messages/frames.ts'
 
 interface Sender {
   readonly state: { readonly statements: SessionStatements }

@@ -4,9 +4,9 @@ import { cancelledError } from '../../../core/errors.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { bindPlain, execute, frame, parse, query } from '../../../wire/pgwire/messages.ts'
 import { loadParser } from '../statements/parse-tree.ts'
-import { SessionEnd } from './context.ts'
+import { SessionEnd } from '../context.ts'
 import { Refusal } from './refusal.ts'
-import { freshState } from './state.ts'
+import { freshState } from '../state/state.ts'
 
 const frameOf = (bytes: Buffer) => ({ type: bytes[0], bytes }) as ClientFrame
 const run = (sql: string) => [parse('', sql), bindPlain('', ''), execute('')]

@@ -9,9 +9,9 @@ import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts
 import { errorFrame } from '../errors.ts'
 import { commandsOf, mayBeginBlock, startsWithBegin } from '../statements/parse-tree.ts'
 import { SqlResolver } from '../statements/sql-resolver.ts'
-import { SessionEnd } from './context.ts'
-import { frontend } from './frames.ts'
-import type { SessionState } from './state.ts'
+import { SessionEnd } from '../context.ts'
+import { frontend } from '../messages/frames.ts'
+import type { SessionState } from '../state/state.ts'
 
 /** The pool's error for a request outside a transaction. */
 export class Refusal {

@@ -5,7 +5,7 @@
  */
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { readBind, readExecute, readParse, readQuery } from '../../../wire/pgwire/messages.ts'
-import { frontend } from '../session/frames.ts'
+import { frontend } from '../messages/frames.ts'
 import { sqlOf, type SessionStatements } from './statements.ts'
 
 export class SqlResolver {

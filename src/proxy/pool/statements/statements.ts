@@ -7,7 +7,7 @@
  * @module
  */
 import type { ParseSettings } from '../../../wire/pgwire/parse-settings.ts'
-import type { Description } from '../connections/responses.ts'
+import type { Description } from '../messages/responses.ts'
 
 /** A period in which one session has a backend. The settings in it decide the types and literals of the statements analyzed in it. */
 interface Tenure {
