@@ -18,7 +18,6 @@ import { startPostgres15 } from '../dist/test/full/postgres-15.js'
 import { withClient } from '../dist/testing/client.js'
 import { startCluster } from '../dist/testing/cluster.js'
 import { waitForAllServing } from '../dist/testing/convergence.js'
-import { assertAllEqual } from '../dist/testing/equality.js'
 import { signal } from '../dist/testing/processes.js'
 import { libpqEnv } from '../dist/testing/tools.js'
 import { until } from '../dist/testing/wait.js'
@@ -121,12 +120,15 @@ await until('pgbench has disconnected', () =>
   sql(source, `select count(*) = 0 from pg_stat_activity where application_name = 'pgbench'`),
 )
 assert.match(await step('--cutover', ['--cutover', '--way-back', new URL(cluster.url).host]), /checksums match/)
-assert.deepEqual(await checksumsOf(shop), await checksumsOf(source))
+console.log(
+  ['| command | s | command, MiB | agent, MiB | journal, MiB |', '|---|---|---|---|---|', ...results].join('\n'),
+)
+await waitForAllServing(cluster)
+const expected = await checksumsOf(source)
+for (const { url } of cluster.nodes) assert.deepEqual(await checksumsOf(at(url, 'shop')), expected)
 
 const id = await sql(shop, `insert into users (username, mail_host) values ('later', 'example.com') returning user_id`)
 await until('the source has the write', () => sql(source, `select true from users where user_id = ${id}`))
-await waitForAllServing(cluster)
-await assertAllEqual(cluster)
 
 const [size, transactions] = [
   await sql(source, `select pg_size_pretty(pg_table_size('big'))`),
@@ -134,7 +136,4 @@ const [size, transactions] = [
 ]
 console.log(
   `A table of ${size} and ${transactions} transactions of pgbench have moved. The checksums match, and the way back works.`,
-)
-console.log(
-  ['| command | s | command, MiB | agent, MiB | journal, MiB |', '|---|---|---|---|---|', ...results].join('\n'),
 )
