@@ -252,10 +252,12 @@ BEGIN
   PERFORM allwrite.adopt_setting(s.key, s.value, true) FROM pg_catalog.jsonb_each_text(settings) s
    WHERE (s.value OPERATOR(pg_catalog.=) pg_catalog.current_setting(s.key, true)) IS NOT TRUE;
   IF settings OPERATOR(pg_catalog.?) 'allwrite.first_oid' THEN PERFORM allwrite.prepare_oids(settings); END IF;
-  IF statement OPERATOR(pg_catalog.~*) '\muser\M.*\mmapping\M|\msubscription\M' THEN
-    -- The options contain passwords, so no message may reveal the statement or its context.
+  IF statement OPERATOR(pg_catalog.~*) '\muser\M.*\mmapping\M|\msubscription\M|\m(role|user|group)\M.*\mpassword\M' THEN
+    -- It may contain a password, so no message may reveal the statement or its context.
     PERFORM pg_catalog.set_config('log_min_error_statement', 'panic', true);
     PERFORM pg_catalog.set_config('log_error_verbosity', 'terse', true);
+  END IF;
+  IF statement OPERATOR(pg_catalog.~*) '\muser\M.*\mmapping\M|\msubscription\M' THEN
     BEGIN
       EXECUTE allwrite.role_call() USING statement;
     EXCEPTION WHEN OTHERS THEN
