@@ -12,7 +12,7 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import { parseLsn } from '../../../core/ids.ts'
-import { quoteIdentifier, quoteString } from '../../../core/quote.ts'
+import { quoteIdentifier, quoteLiteral, quoteString } from '../../../core/quote.ts'
 import { MessageType } from '../../../wire/pgoutput/messages.ts'
 import { postgresError } from '../../feature-api.ts'
 import { assertCurrent, createApplier, createReplay, RestartStream, type SubscriptionContext } from './apply.ts'
@@ -88,6 +88,14 @@ const register = async ({ transactions, node, facts }: RunnerOptions): Promise<b
   return parseLsn(String(row['lsn']))
 }
 
+/** The waiting nodes try again and again. The publisher would log an error for each attempt to use the slot. */
+const requireFreeSlot = async (publisher: Publisher, slot: string): Promise<void> => {
+  const sql = `SELECT 1 FROM pg_catalog.pg_replication_slots WHERE slot_name = ${quoteLiteral(slot)} AND active`
+  // The role may lack the privilege to read the view.
+  if ((await publisher.query(sql).catch(() => [])).length > 0)
+    throw new AllwriteError('unavailable', `replication slot "${slot}" is active`, { sqlState: '55006' })
+}
+
 /** Returns the publisher's current WAL position. */
 const writtenBy = async (publisher: Publisher): Promise<bigint> => {
   const [system] = await publisher.query('IDENTIFY_SYSTEM')
@@ -131,6 +139,7 @@ export const runSubscription = async (options: RunnerOptions): Promise<void> => 
   options.signal.addEventListener('abort', close)
   try {
     if (options.signal.aborted) return
+    await requireFreeSlot(publisher, slot)
     const written = await writtenBy(publisher)
     await follow(options, await publisher.stream(await startCommand(options, slot, publisher)), written)
   } catch (error) {
