@@ -11,6 +11,7 @@ import { canReadPasswords } from './globals.ts'
 import { describeLocale, readLocale } from './locale.ts'
 import { connectSource, isEmpty, isUserSchema, lockImport, makePlan, namesOf, openMove, readPlan } from './plan.ts'
 import type { ImportContext, Move, Plan, Selection } from './plan.ts'
+import { checkSearchPaths } from './search-path.ts'
 import { dumpedRelations, listTables } from './tables.ts'
 import { runTrial } from './trial.ts'
 
@@ -192,11 +193,20 @@ async function checkPrivileges({ source, plan }: Move): Promise<Finding[]> {
   ]
 }
 
-/** Queries for objects that the import omits or changes. */
+/** Queries for objects that the import omits, changes or cannot move. */
 const differences: readonly (readonly [sql: string, finding: Finding])[] = [
   [
     `SELECT extname FROM pg_extension WHERE extname ~ '^${awsExtensions}$'`,
     warning('these extensions exist only on AWS, and are omitted', 'Stop using them.'),
+  ],
+  [
+    // An enum value's hash depends on its OID, so a row can belong to another partition in the cluster.
+    `SELECT p.partrelid::regclass FROM pg_partitioned_table p WHERE p.partstrat = 'h'
+        AND p.partclass::oid[] && ARRAY(SELECT oid FROM pg_opclass WHERE opcintype = 'anyenum'::regtype)`,
+    error(
+      'these tables are partitioned by the hash of an enum, which differs between servers',
+      'Partition them by list or by another column, or move the database with pg_dump and pg_restore.',
+    ),
   ],
   [
     `SELECT 'publication ' || pubname FROM pg_publication WHERE pubname <> 'allwrite'
@@ -293,6 +303,7 @@ async function checkDatabase(move: Move, home: Connection): Promise<Finding[]> {
     ...privileges,
     ...(await checkJobs(move, home)),
     ...(await checkContents(move)),
+    ...(await checkSearchPaths(move)),
     // pg_dump fails without the privileges.
     ...(privileges.length > 0 ? [] : await runTrial(move, home, ours)),
   ].map((finding) => ({ ...finding, message: `${database.source}: ${finding.message}` }))

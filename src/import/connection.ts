@@ -37,7 +37,19 @@ const transactionTimeoutSince = 170_000
  * zone stays, because constraints, indexes and generated columns can depend on it.
  */
 const sessionSql = `${settingsSql}; RESET timezone; SET default_transaction_read_only = off; SET row_security = off;
-  SET default_transaction_isolation = 'read committed'; SET xmloption = content; SET standard_conforming_strings = on`
+  SET default_transaction_isolation = 'read committed'; SET xmloption = content; SET standard_conforming_strings = on;
+  SET array_nulls = on; SET transform_null_equals = off; SET quote_all_identifiers = off`
+
+/** Keeps later statements out of the server's log, because they have passwords. It needs a superuser. */
+export const withoutLogging = (scope: 'LOCAL' | 'SESSION'): string =>
+  [
+    'log_statement = none',
+    'log_min_error_statement = panic',
+    'log_min_duration_statement = -1',
+    'log_min_duration_sample = -1',
+  ]
+    .map((setting) => `SET ${scope} ${setting}`)
+    .join('; ')
 
 const fieldsOf = (thrown: unknown) => thrown as Partial<Record<'code' | 'message' | 'detail' | 'hint', string>>
 

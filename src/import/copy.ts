@@ -17,6 +17,7 @@ import { connectionTo, inParallel, openClient, serverError } from './connection.
 import { formatSize } from './finding.ts'
 import { ledger, readEntries, withoutTriggers } from './ledger.ts'
 import type { Move } from './plan.ts'
+import { rowSearchPath } from './search-path.ts'
 import { rowsOf, type Table } from './tables.ts'
 
 /**
@@ -161,7 +162,9 @@ async function copyRemainder(copy: Copy): Promise<void> {
   const pieces = output[Symbol.asyncIterator]() as AsyncIterator<Buffer>
   const splitter = createSplitter({ next: () => pieces.next().catch(fromSource) })
   while (progress.lsn === undefined) {
-    await target.query(`BEGIN; SET LOCAL allwrite.large_loads = on; ${withoutTriggers}`)
+    await target.query(
+      `BEGIN; SET LOCAL allwrite.large_loads = on; SET LOCAL search_path = ${rowSearchPath}; ${withoutTriggers}`,
+    )
     if (stored?.scan !== scan && (stored !== undefined || table.filter !== null)) await removeRows(copy)
     const input = target.query(
       copyStreams.from(`COPY ${table.name} ${columns === '' ? '' : `(${columns})`} FROM STDIN`),

@@ -6,7 +6,7 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../core/errors.ts'
 import { quoteLiteral } from '../core/quote.ts'
-import { formatConninfo, type Connection } from './connection.ts'
+import { connectionTo, formatConninfo, withoutLogging, type Connection } from './connection.ts'
 import { readCopiedTables } from './copy.ts'
 import { formatSize } from './finding.ts'
 import { namesOf, type Move } from './plan.ts'
@@ -93,8 +93,10 @@ export async function dropSubscription(side: Connection, name: string): Promise<
 export async function subscribe(move: Move): Promise<void> {
   const { context, database, target } = move
   const conninfo = formatConninfo({ ...context.source.conninfo, database: database.source })
-  await target.use(async (client) => {
+  await using unlogged = connectionTo(context.cluster, database.target)
+  await unlogged.use(async (client) => {
     if ((await client.query('SELECT FROM pg_subscription WHERE subname = $1', [database.feed])).rowCount === 1) return
+    await client.query(withoutLogging('SESSION'))
     await client.query(
       `CREATE SUBSCRIPTION ${database.feed} CONNECTION ${quoteLiteral(conninfo)} PUBLICATION ${publicationsOf(database.feed)}
          WITH (create_slot = false, enabled = false, run_as_owner = true)`,

@@ -7,7 +7,7 @@
  */
 import { createHash } from 'node:crypto'
 import { AllwriteError } from '../core/errors.ts'
-import { batchesOf, type Connection } from './connection.ts'
+import { batchesOf, withoutLogging, type Connection } from './connection.ts'
 import { ledger, readEntries } from './ledger.ts'
 import { connectSource, namesOf, type ImportContext, type Plan } from './plan.ts'
 
@@ -121,7 +121,7 @@ const applyStep = (property: Property): Step => ({
 async function runSteps(home: Connection, steps: readonly Step[]): Promise<void> {
   for (const batch of batchesOf(steps, statementsPerTransaction)) {
     await home.use(async (client) => {
-      await client.query('BEGIN')
+      await client.query(`BEGIN; ${withoutLogging('LOCAL')}`)
       for (const { sql, text, values } of batch)
         if ((await client.query(text, values)).rowCount === 1) await client.query(sql)
       await client.query('COMMIT')

@@ -53,9 +53,9 @@ export async function unlessDone(target: Connection, key: string, work: () => Pr
 }
 
 /** Runs SQL and records the keys in one transaction. Does nothing if they are already recorded. */
-export const runOnce = (target: Connection, keys: readonly string[], sql: string): Promise<void> =>
+export const runOnce = (target: Connection, keys: readonly string[], sql: string, begin = 'BEGIN'): Promise<void> =>
   target.use(async (client) => {
-    await client.query('BEGIN')
+    await client.query(begin)
     const { rowCount } = await client.query(
       `INSERT INTO ${ledger} SELECT unnest($1::text[]), 'true' ON CONFLICT DO NOTHING`,
       [keys],

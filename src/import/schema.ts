@@ -7,7 +7,7 @@
  * @module
  */
 import { AllwriteError } from '../core/errors.ts'
-import { batchesOf, connectionTo, inParallel } from './connection.ts'
+import { batchesOf, connectionTo, inParallel, withoutLogging } from './connection.ts'
 import { dumpSchema, fingerprintOf, type Dump, type DumpedObject } from './dump.ts'
 import { formatList } from './finding.ts'
 import { addEntry, readEntries, readEntry, runOnce, withoutTriggers } from './ledger.ts'
@@ -22,6 +22,7 @@ const prefix = 'object '
 export const isRefresh = ({ title, catalog }: DumpedObject): boolean =>
   catalog === 0 && title.startsWith('MATERIALIZED VIEW DATA ')
 const isIndex = ({ title, catalog }: DumpedObject): boolean => catalog !== 0 && /^(?:INDEX|CONSTRAINT) /.test(title)
+const isUserMapping = ({ title }: DumpedObject): boolean => title.startsWith('USER MAPPING ')
 const isForeignKey = ({ title }: DumpedObject): boolean => title.startsWith('FK CONSTRAINT ')
 
 /**
@@ -61,7 +62,8 @@ async function restoreInOrder(move: Move, dump: Dump, objects: readonly DumpedOb
   await using target = connectionTo(move.context.cluster, move.database.target)
   for (const batch of batchesOf(missing, objectsPerTransaction)) {
     const keys = batch.map(({ title }) => prefix + title)
-    await runOnce(target, keys, `${withoutTriggers}; ${await dump.sqlOf(batch)}`)
+    const begin = batch.some(isUserMapping) ? `BEGIN; ${withoutLogging('LOCAL')}` : 'BEGIN'
+    await runOnce(target, keys, `${withoutTriggers}; ${await dump.sqlOf(batch)}`, begin)
   }
 }
 

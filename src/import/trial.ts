@@ -6,7 +6,7 @@
  */
 import { AllwriteError } from '../core/errors.ts'
 import { quoteLiteral } from '../core/quote.ts'
-import { batchesOf, connectionTo, type Connection } from './connection.ts'
+import { batchesOf, connectionTo, withoutLogging, type Connection } from './connection.ts'
 import { dumpSchema, type DumpedObject } from './dump.ts'
 import { about, error, warning, type Finding } from './finding.ts'
 import { readProperties } from './globals.ts'
@@ -64,7 +64,7 @@ async function tryProperties(move: Move, home: Connection): Promise<Finding[]> {
   const properties = await readProperties(move.source, move.plan, { [move.database.source]: trialDatabase })
   return home.use(async (client) => {
     const findings: Finding[] = []
-    await client.query('BEGIN')
+    await client.query(`BEGIN; ${withoutLogging('LOCAL')}`)
     for (const { sql, title } of properties.filter((property) => property.rank === 0 || property.title !== null)) {
       await client.query('SAVEPOINT trial')
       try {

@@ -8,7 +8,7 @@ import { randomBytes } from 'node:crypto'
 import { AllwriteError } from '../core/errors.ts'
 import { quoteIdentifier, quoteLiteral } from '../core/quote.ts'
 import { verifierOfPassword } from '../wire/pgwire/scram-client.ts'
-import { formatConninfo, type Connection } from './connection.ts'
+import { formatConninfo, withoutLogging, type Connection } from './connection.ts'
 import { dropSlot, dropSubscription, hasSubscription, publicationsOf, publishTables } from './feed.ts'
 import { about, formatFinding, warning } from './finding.ts'
 import { withoutTriggers } from './ledger.ts'
@@ -113,10 +113,7 @@ async function prepare(home: Connection, move: Move, { host, port }: Address): P
   const [version] = await namesOf(source, 'SHOW server_version_num')
   await source.use(async (client) => {
     // The statement has a password. Only a superuser can keep it out of the source's log.
-    if (isSuperuser === 'on')
-      await client.query(
-        `SET log_min_error_statement = panic; SET log_statement = none; SET log_min_duration_statement = -1`,
-      )
+    if (isSuperuser === 'on') await client.query(withoutLogging('SESSION'))
     await client.query(
       `CREATE SUBSCRIPTION ${name} CONNECTION ${quoteLiteral(conninfo)} PUBLICATION ${publicationsOf(name)}
          WITH (copy_data = false, enabled = false${isSuperuser === 'on' && Number(version) >= 160_000 ? ', run_as_owner = true' : ''})`,

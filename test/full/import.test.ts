@@ -89,7 +89,12 @@ test(
       at(old.url, 'odd'),
       `create extension adminpack; create table place (at tid); create view places as table place;
      create extension pg_stat_statements; grant execute on function pg_stat_statements_reset to pg_monitor;
-     create table keyless (n int); create unlogged table cache (id int primary key)`,
+     create table keyless (n int); create unlogged table cache (id int primary key);
+     create type mood as enum ('calm'); create table by_mood (m mood) partition by hash (m);
+     create schema util; create function util.one() returns int immutable return 1; set search_path = public, util;
+     create function two(n int) returns int immutable language plpgsql as 'begin return n + one(); end';
+     create table counted (id int primary key check (two(id) > 0), g int generated always as (two(id)) stored, plain int generated always as (id) stored);
+     insert into counted values (1); create index on counted (two(id), (id + 1)); create materialized view twos as select two(1)`,
     )
     await sql(cluster.url, 'create database sorted')
     const before = await Promise.all([inventory(at(old.url, 'odd')), inventory(cluster.url)])
@@ -99,6 +104,8 @@ test(
       /^error: odd: the cluster rejects TABLE public place /m,
       /^error: odd: the cluster rejects the setting session_replication_role of DATABASE odd/m,
       /^error: odd: the source has privileges on these functions.*pg_stat_statements_reset\(oid,oid,bigint\)/m,
+      /^error: odd: these tables are partitioned by the hash of an enum.*public.by_mood/m,
+      /^error: odd: these objects call functions that depend on search_path: column g .*, constraint counted_id_check .*, index .*, materialized view public.twos \(function one\(\) does not exist\)$/m,
       /^error: latin: the cluster cannot create a database with the locale C in LATIN1.*\n.*--change-locale/m,
       /^error: sorted: its locale is ICU en-US, but the existing database "sorted" has C.UTF-8/m,
       /^warning: odd: these unlogged tables.*public.cache/m,
@@ -217,6 +224,9 @@ const schema = `${loadTable};
   create table shift (at timestamptz, n int); alter table shift replica identity full; insert into shift values (now(), 1);
   create table coded (id int primary key, code text not null unique, other text unique);
   alter table coded replica identity using index coded_code_key; insert into coded values (1, 'a', 'x');
+  create function positive(n int) returns bool immutable return n > 0;
+  create function valid(n int) returns bool immutable language plpgsql as 'begin return positive(n); end';
+  create table tagged (id int primary key check (valid(id)), tags text[]); insert into tagged values (1, array[null, 'x']);
   create table event (payload json); insert into event values ('{}');
   create table nothing (); insert into nothing default values;
   create table changes (name text);
@@ -241,6 +251,7 @@ const tables = [
   'sale',
   'shift',
   'coded',
+  'tagged',
 ]
 const contents = (url: string): Promise<unknown[][]> =>
   sql(
@@ -260,7 +271,10 @@ test('a database moves under load while the command and a node are killed', { sk
     `create database shop locale_provider icu icu_locale 'en-US' template template0`,
     `alter database shop set timezone = 'Europe/Paris'; alter database shop set search_path = "$user", "a, b", public`,
     `revoke temporary on database shop from public; alter role app set work_mem = '7MB'`,
+    `alter database shop set array_nulls = off`,
+    `set password_encryption = md5; create role legacy login password 'old'`,
   )
+  await sql(cluster.url, 'alter role postgres set log_statement = ddl')
   const [source, shop] = [at(old.url, 'shop'), at(cluster.url, 'shop')]
   await sql(source, schema)
   const load = startLoad([source], 1, 5)
@@ -298,6 +312,16 @@ test('a database moves under load while the command and a node are killed', { sk
     const { code, output } = await second.ended
     assert.equal(code, 0, output)
     assert.equal(await value(shop, 'select count(*)::int from big'), bigRows)
+  })
+
+  await t.test('no node logs a password or its hash, and the waiting node causes no errors on the source', () => {
+    for (const { dataDir } of cluster.nodes)
+      assert.doesNotMatch(
+        readFileSync(join(dataDir, '..', 'postgres.log'), 'utf8'),
+        /md5[\da-f]{32}|SCRAM-SHA-256\$4096|password='old/,
+      )
+    // Both nodes can find the slot free at the same moment.
+    assert((old.log().match(/is active for PID/g) ?? []).length <= 6)
   })
 
   await t.test('the cutover is refused while the source is written, or its schema differs', async () => {

@@ -1,6 +1,6 @@
 /** Debian's PostgreSQL 15, as the server that users move from. Its superuser is `postgres`, and logins need a password. */
 import assert from 'node:assert/strict'
-import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { freePorts } from '#testing/ports.ts'
@@ -15,6 +15,7 @@ export const needsPostgres15: string | false = existsSync(join(programs, 'initdb
 export interface OldServer extends AsyncDisposable {
   /** The URL of the database `postgres`, with the password. */
   readonly url: string
+  log(): string
 }
 
 export async function startPostgres15(password: string): Promise<OldServer> {
@@ -33,6 +34,7 @@ export async function startPostgres15(password: string): Promise<OldServer> {
   await call('pg_ctl', '-w', '-l', 'log', '-o', settings, 'start')
   return {
     url: `postgres://postgres:${encodeURIComponent(password)}@127.0.0.1:${port}/postgres`,
+    log: () => readFileSync(join(folder, 'log'), 'utf8'),
     async [Symbol.asyncDispose]() {
       await call('pg_ctl', '-m', 'immediate', 'stop')
       rmSync(folder, { recursive: true, force: true })
