@@ -77,6 +77,8 @@ export async function requireWayBack({ source }: Move): Promise<void> {
     .use((client) => client.query(sql))
     .catch((thrown: unknown) => {
       const { sqlState, message } = AllwriteError.from(thrown)
+      // Another cluster cannot try the command in a transaction. If it fails later, the import keeps following.
+      if (sqlState === '25001') return
       if (sqlState !== '42501') throw thrown
       throw new AllwriteError('configuration', 'cannot set up the way back', {
         detail: message,
