@@ -135,7 +135,7 @@ const moduleOrders = {
   'proxy/pool': `conflicts traffic.ts settings.ts errors.ts credentials.ts messages statements siblings.ts connections cancels.ts state
     admission transaction context.ts router.ts carried session move replay replication.ts rebalancer.ts drain.ts activity.ts
     administration.ts joint-controls.ts pool-keys.ts stand-ins.ts requests.ts pool.ts index.ts`,
-  control: `json.ts terminal.ts ipc model config events.ts data-dir logs http control-socket processes members registry migrations
+  control: `json.ts terminal.ts controller.ts ipc model config events.ts data-dir logs http control-socket processes members registry migrations
     upgrade regions peers disruption machines operations settings rotation recovery backups cluster-parts.ts remote-proxy
     rds routes supervisor shell cli`,
 }

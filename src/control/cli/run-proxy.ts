@@ -16,8 +16,7 @@ import { requestSupervisor } from '../control-socket/client.ts'
 import { deriveHttpToken } from '../http/http-access.ts'
 import { sendJson, isReadRequest, send, targetOf } from '../http/http.ts'
 import { metricsType, proxyMetrics } from '../routes/metrics.ts'
-import { readRegistry } from '../data-dir/registry-file.ts'
-import { readUnsharedDocuments } from '../registry/shared-state.ts'
+import { readDocuments } from '../registry/local-store.ts'
 import { listenHost, requireTlsPair } from '../config/options.ts'
 import { threadsFor } from '../config/threads.ts'
 import { poolingOf } from '../processes/proxy-config.ts'
@@ -79,7 +78,7 @@ const printError = (thrown: unknown): void => void process.stderr.write(`! ${All
 
 /** Returns the settings that the RDS API has given the pool of the standard endpoints. */
 const readRuntimeConfig = (dir: string): RuntimeConfig => ({
-  settings: (readRegistry(dir) ?? readUnsharedDocuments(dir)).rds?.pool.settings ?? {},
+  settings: readDocuments(dir).rds?.pool.settings ?? {},
   endpoints: [],
 })
 

@@ -118,7 +118,7 @@ export interface OpenClusterDir extends ClusterDir {
   changeSecrets(next: Required<ClusterSecrets>): void
   /**
    * Durably adds a member and creates its empty directory.
-   * @param number the number assigned by a multi-machine cluster. A single machine uses {@link ClusterFile.nextNode}.
+   * @param number the number that the registry has assigned. The default is {@link ClusterFile.nextNode}.
    * @returns the member's number
    * @throws AllwriteError configuration if the cluster is full, or no number or port is left
    */

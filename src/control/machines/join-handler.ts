@@ -14,17 +14,11 @@ import { fieldsOf, type Fields } from '../json.ts'
 import type { Declaration } from '../peers/declaration.ts'
 import { answerProbe, isProbe } from '../members/probe.ts'
 import { currentEpoch, regionNames } from '../model/epochs.ts'
-import { requireNoRotation } from '../registry/rotation-record.ts'
+import { admitMachine, machinesReplacedBy, requireNoRotation } from '../members/admit.ts'
 import { requireJoinerVersion } from '../model/releases.ts'
 import { recordOf, requiredVersion } from '../model/version-record.ts'
 import { addressKey } from '../members/address.ts'
-import {
-  admitMachine,
-  machinesReplacedBy,
-  portableJournal,
-  readUserConfigFiles,
-  type Admission,
-} from '../members/admission.ts'
+import { portableJournal, readUserConfigFiles, type Admission } from '../members/admission.ts'
 import { machineName, readAuthority } from '../members/credentials.ts'
 import type { RegistryCache } from '../registry/registry-cache.ts'
 import { removedMachines, type MachineEntry, type Registry } from '../model/registry.ts'
@@ -71,7 +65,7 @@ export const createJoinHandler = (options: JoinHandlerOptions): JoinHandler => {
       // A removal revokes tokens, but not the secret of the peer list, which is in no data directory.
       if (isDeclared) checkToken(declaration().secret, String(request['token']), Date.now(), 0)
       else checkToken(secrets.agentSecret, String(request['token']), Date.now(), removedMachines(against).length)
-      requireNoRotation(dir, against)
+      requireNoRotation(against)
       requireJoinerVersion(request['versionMax'], requiredVersion(recordOf(against)))
     }
     requireAdmissible(registry.now())

@@ -24,15 +24,16 @@ import { machinePorts } from '../config/options.ts'
 import { requireFreePorts } from '../config/ports.ts'
 import { socketsIn } from '../data-dir/socket-dir.ts'
 import { openPeerList } from '../peers/declaration.ts'
-import { watchDepartures } from '../peers/departures.ts'
+import { pauseUntil, runController } from '../controller.ts'
+import { departureController } from '../peers/departures.ts'
 import { createRdsStore, type RdsStore } from '../registry/rds-store.ts'
 import { regionNames, regionOf } from '../model/regions.ts'
 import { openRegions, type OpenRegions } from '../regions/open.ts'
-import { requireNoRotation } from '../registry/rotation-record.ts'
 import type { MachineStatus } from '../model/status.ts'
 import { stopTimeoutsMs } from '../processes/stop-timeouts.ts'
 import { createClusterVersion, type ClusterVersion } from '../upgrade/cluster-version.ts'
 import { currentAddress, firstAddress, listenAddressFor } from '../members/address.ts'
+import { joinObstacle, requireNoRotation } from '../members/admit.ts'
 import { issueMachineCertificate, machineName, readAuthority } from '../members/credentials.ts'
 import { createJoinHandler } from './join-handler.ts'
 import { createRegistryCache, type RegistryCache } from '../registry/registry-cache.ts'
@@ -42,14 +43,13 @@ import type { ManagedEtcd } from './managed-etcd.ts'
 import { removedMachines } from '../model/registry.ts'
 import { removeMachine } from './removal.ts'
 import { removedError } from '../members/revocation.ts'
-import { createSharedState, readUnsharedDocuments, type SharedState } from '../registry/shared-state.ts'
 import { makeToken } from '../members/token.ts'
 import type { MachinesOptions } from './options.ts'
 import { OtherMachines } from './other-machines.ts'
 import type { Reachability } from './reachability.ts'
 import { JournalEtcd } from './journal-etcd.ts'
 import { PeerWatch } from './peer-watch.ts'
-import { missingCopy, requireOtherCopy } from '../model/copies.ts'
+import { requireOtherCopy } from '../model/copies.ts'
 import { ownDataState } from '../data-dir/data-state.ts'
 
 export interface Machines extends AsyncDisposable {
@@ -65,13 +65,12 @@ export interface Machines extends AsyncDisposable {
   readonly whyNotReady: string | undefined
   /** This machine's peer list, if it has one. */
   readonly peers: readonly string[] | undefined
-  readonly shared: SharedState
   /** The state of the RDS API, which all machines share. */
   readonly rds: RdsStore
   readonly regions: OpenRegions
   readonly version: ClusterVersion
   readonly swapRegistry: RegistryCache['swap']
-  readonly registry: Pick<RegistryCache, 'now' | 'self' | 'change'>
+  readonly registry: Pick<RegistryCache, 'now' | 'self' | 'change' | 'refresh'>
   readonly restartEtcd: ManagedEtcd['restart']
   /** The nodes on other machines, in ascending order. */
   readonly nodes: readonly NodeReport[]
@@ -79,9 +78,6 @@ export interface Machines extends AsyncDisposable {
   locationOf(node: number): { readonly machine?: string }
   /** Returns the machine that hosts the node, or undefined if the node is not on another machine. */
   ownerOf(node: number): RemoteMachine | undefined
-  /** Whether the whole cluster is paused. Undefined if this machine is the whole cluster. */
-  readonly paused: boolean | undefined
-  setPaused(wanted: boolean): Promise<void>
   /** The error that prevents this machine from running. Undefined unless it was removed or superseded. */
   readonly removal: AllwriteError | undefined
   /**
@@ -99,10 +95,6 @@ export interface Machines extends AsyncDisposable {
   makeToken(address: string | undefined): Promise<string>
   /** Permanently removes a lost machine from the cluster. */
   remove(machine: number, onProgress: ProgressCallback): Promise<void>
-  /** Registers a new node on this machine and returns its number. Returns undefined if the registry is not shared. */
-  allocateNodeNumber(): Promise<number | undefined>
-  /** Removes one of this machine's nodes from the registry. */
-  unregisterNode(node: number): Promise<void>
   /** Leaves the processes running for the next supervisor. */
   release(): Promise<void>
 }
@@ -114,7 +106,6 @@ export const openMachines = (options: MachinesOptions): Machines => new ClusterM
 
 class ClusterMachines implements Machines {
   readonly registry: RegistryCache
-  readonly shared: SharedState
   readonly rds: RdsStore
   readonly version: ClusterVersion
   readonly regions: OpenRegions
@@ -147,8 +138,7 @@ class ClusterMachines implements Machines {
     })
     this.registry = registry
     const others = (this.#others = new OtherMachines(options, registry))
-    this.shared = createSharedState(cluster, registry, options.onChange)
-    this.rds = createRdsStore(this.shared)
+    this.rds = createRdsStore(registry)
     this.version = createClusterVersion({ ...options, registry, others: () => others.all, signal })
     this.regions = openRegions({
       ...options,
@@ -238,14 +228,6 @@ class ClusterMachines implements Machines {
     })
   }
 
-  get paused(): boolean | undefined {
-    return this.registry.isShared ? (this.registry.now().paused ?? false) : undefined
-  }
-
-  async setPaused(paused: boolean): Promise<void> {
-    if (this.registry.isShared) await this.registry.change((before) => ({ ...before, paused }))
-  }
-
   locationOf(node: number): { readonly machine?: string } {
     const machine = this.#others.machineOf(node)
     return machine === undefined ? {} : { machine: machineName(machine) }
@@ -290,14 +272,12 @@ class ClusterMachines implements Machines {
   #joinObstacle(isDeclared: boolean): string | undefined {
     // A join may move the journal to etcd, which would interrupt its start.
     if (this.#cluster.file.journal === undefined && !this.#options.isUp()) return 'the cluster is starting or stopping'
-    // Slow polls also look like a missing quorum, and only a machine with a peer list tries again.
-    if (!isDeclared) return undefined
-    // The join would also remove the machine's former self, whose disk may only be unmounted.
-    return missingCopy(this.status ?? []) ?? this.#etcd.reportedQuorum
+    return joinObstacle(isDeclared, this.status ?? [], this.#etcd.reportedQuorum)
   }
 
   /** Applies the current registry to the journal, the link, etcd and the list of followed machines. */
   #applyRegistry(): void {
+    if (this.#cluster.file.machine === undefined) return this.#options.onChange()
     this.#etcd.announceAddress()
     if (this.#isStarted) this.#etcd.runIfUsed()
     this.link.reload()
@@ -331,7 +311,7 @@ class ClusterMachines implements Machines {
     this.#isStarted = true
     this.#etcd.runIfUsed()
     void registry.watch(signal).catch(() => undefined)
-    if (peers !== undefined) void this.#removeDeparted(cluster.file.machine).catch(() => undefined)
+    if (peers !== undefined) void this.#removeDeparted(cluster.file.machine)
   }
 
   /** Stores this machine's address, and reissues its certificate, which lists that address and those of all interfaces. */
@@ -353,9 +333,8 @@ class ClusterMachines implements Machines {
       await this.#open(this.#options.address)
   }
 
-  /** Opens the cluster to other machines: creates the CA and the registry, and starts the link. */
+  /** Opens the cluster to other machines: creates the CA, and starts the link. */
   async #open(requested: string | undefined): Promise<void> {
-    const { registry, version } = this
     const { cluster, listen } = this.#options
     const { dir } = cluster
     const address = firstAddress(requested)
@@ -363,17 +342,7 @@ class ClusterMachines implements Machines {
     const ports = machinePorts(cluster.file.basePort)
     await requireFreePorts(listenAddressFor(listen, host), [ports.port, ports.etcd.clients, ports.etcd.peers])
     await issueMachineCertificate(dir, 1, host, await makeAuthority('allwrite'))
-    const { members, nextNode, region } = cluster.file
-    registry.write({
-      version: 1,
-      machines: [{ machine: 1, id: randomUUID(), ...address, ...ports, ...(region !== undefined && { region }) }],
-      members: members.map((node) => ({ node, machine: 1 })),
-      nextMachine: 2,
-      clusterVersion: { current: version.current },
-      ...readUnsharedDocuments(dir),
-      nextNode,
-    })
-    cluster.change({ machine: 1 })
+    this.registry.open({ id: randomUUID(), ...address })
     await this.#startAt(requested)
   }
 
@@ -382,7 +351,7 @@ class ClusterMachines implements Machines {
     const { self } = registry
     const { dir, secrets } = this.#cluster
     const { machine, journal } = this.#cluster.file
-    requireNoRotation(dir, machine === undefined ? undefined : registry.now())
+    requireNoRotation(registry.now())
     const isAlone = this.#others.size === 0 && journal !== ownEtcd && this.#options.peers === undefined
     if (machine === undefined) await this.#open(address ?? this.#options.address)
     // Until another machine has joined, nothing depends on the address, so a mistake can be corrected.
@@ -407,7 +376,6 @@ class ClusterMachines implements Machines {
     await removeMachine({
       machine,
       others: this.#others.all,
-      registry: registry.now,
       change: registry.change,
       etcdAddress: () => this.#etcd.address(),
       isOwnEtcd: this.#cluster.file.journal === ownEtcd,
@@ -424,35 +392,12 @@ class ClusterMachines implements Machines {
         isLive: this.#others.isLive(entry.machine),
         peers: entry.machine === own ? this.#peerList.keys : this.#others.get(entry.machine)?.peers,
       }))
-    const departures = {
-      self: own,
-      machines,
-      onProgress,
-      remove: async (machine: number) => {
-        requireOtherCopy(this.status ?? [], machineName(machine))
-        await this.remove(machine, onProgress)
-      },
+    const remove = async (machine: number): Promise<void> => {
+      requireOtherCopy(this.status ?? [], machineName(machine))
+      await this.remove(machine, onProgress)
     }
-    return watchDepartures(departures, this.#closing.signal)
-  }
-
-  async allocateNodeNumber(): Promise<number | undefined> {
-    const { machine } = this.#cluster.file
-    if (machine === undefined || !this.registry.isShared) return undefined
-    let taken = 0
-    await this.registry.change((before) => {
-      taken = before.nextNode
-      return { ...before, members: [...before.members, { node: taken, machine }], nextNode: taken + 1 }
-    })
-    return taken
-  }
-
-  async unregisterNode(node: number): Promise<void> {
-    if (!this.registry.isShared) return
-    await this.registry.change((before) => ({
-      ...before,
-      members: before.members.filter((member) => member.node !== node),
-    }))
+    const departures = departureController({ self: own, machines, onProgress, remove, now: () => performance.now() })
+    return runController(departures, pauseUntil(this.#closing.signal))
   }
 
   #stopFollowing(): void {

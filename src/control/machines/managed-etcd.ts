@@ -23,7 +23,6 @@ import {
   stopEtcdMember,
   listMembers,
   moveLeader,
-  planMemberChange,
   openEtcdMember,
   promoteMember,
   removeMember,
@@ -35,6 +34,7 @@ import type { ProgressCallback } from '../control-socket/server.ts'
 import type { MachineStatus } from '../model/status.ts'
 import { credentialFiles, machineName, writeRevocationList } from '../members/credentials.ts'
 import { findBetterLeader } from './leader-placement.ts'
+import { managesMembership, nextMemberChange } from './membership.ts'
 import { holdersOf, removedMachines, type MachineEntry, type Registry } from '../model/registry.ts'
 import { silentMsMax } from '../../liveness/silence.ts'
 import { silenceLimit } from '../../liveness/timers.ts'
@@ -210,7 +210,6 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     attempt.abort()
   }
 
-  /** Only the first live machine changes the membership. Several machines could each apply a part of a change. */
   const check = async (): Promise<void> => {
     // A process is started only after its member was added, so a list read after this line must contain it.
     const hasStarted = isMember || member?.pid !== undefined
@@ -220,19 +219,9 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     if (hasStarted) rejoinIfDropped(members)
     using limit = timeLimit(closing.signal, answerMsMax)
     const { signal } = limit
-    const all = holdersOf(await options.refreshRegistry(signal))
-    const first = all.find(({ machine }) => machine === self().machine || options.isLive(machine))
-    if (first?.machine !== self().machine) return
-    const change = planMemberChange(
-      members,
-      all.map(({ machine, host, etcd, leaving = false }) => ({
-        // If a machine's address changes, etcd and the registry learn of it at different times.
-        peer: members.find(({ name }) => name === machineName(machine))?.peer ?? formatHostPort(host, etcd.peers),
-        isLive: machine === self().machine || options.isLive(machine),
-        isLeaving: leaving,
-        lacksData: options.lacksData(machine),
-      })),
-    )
+    const view = { ...options, self: self().machine, members, registry: await options.refreshRegistry(signal) }
+    if (!managesMembership(view)) return
+    const change = nextMemberChange(view)
     if (change?.kind === 'promote') await promoteMember(address, change.member.id, signal)
     if (change?.kind === 'remove') await removeMember(address, change.member.id, signal)
     if (change === undefined) await placeLeader(address, members, signal)

@@ -29,6 +29,8 @@ export interface MachinesOptions extends Pick<ClusterVersionOptions, 'release' |
   readonly peers: PeerOptions | undefined
   readonly destination: DestinationOptions | undefined
   readonly hasBackupSchedule: boolean
+  /** From the operator state of an earlier supervisor. */
+  readonly isPaused: boolean
   /** Returns true from the end of this machine's start until its stop begins. */
   readonly isUp: () => boolean
   /** Returns true if the journal process is ready, and etcd commits its heartbeats. */

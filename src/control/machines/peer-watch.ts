@@ -8,7 +8,8 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import { acceptedSecrets } from '../../core/secrets.ts'
 import { askDestination, isStillWritten, tellDestination } from '../peers/destination.ts'
-import { areRivals, descendsFrom, relationOf, type Lineage } from '../model/lineage.ts'
+import { stepForDestination } from '../peers/generation.ts'
+import type { Lineage } from '../model/lineage.ts'
 import {
   readLaterGeneration,
   readLineage,
@@ -150,11 +151,10 @@ export class PeerWatch {
     if (theirs === undefined && options.hasBackupSchedule)
       throw new AllwriteError('unavailable', `there are no backups in "${destination.where}"`)
     if (theirs === undefined) return
-    // Of two rival recoveries, the one that has reached the destination may have served for a long time.
-    if (relationOf(theirs, own) === 'later' || areRivals(theirs, own)) this.#giveWayTo(theirs)
-    if (relationOf(theirs, own) !== 'earlier' || options.isUp()) return
-    // The operator has recovered old data in the belief that a later generation was lost.
-    this.#mayReplaceLiveCluster = !descendsFrom(own, theirs)
+    const step = stepForDestination(own, theirs, options.isUp())
+    if (step === undefined) return
+    if (step === 'giveWay') return this.#giveWayTo(theirs)
+    this.#mayReplaceLiveCluster = step === 'announceIfIdle'
     if (this.#mayReplaceLiveCluster && (await isStillWritten(destination, options.onProgress, signal)))
       return this.#giveWayTo(theirs)
     this.#mayReplaceLiveCluster = false

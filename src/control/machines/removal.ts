@@ -1,6 +1,5 @@
 /**
- * Removes a permanently lost machine from the cluster. Every step is idempotent. After a crash between two steps, the
- * machine is either still a member or marked as leaving, and repeating the command completes the removal.
+ * Removes a permanently lost machine from the cluster (removal-steps.ts). After a crash, repeating the command completes the removal.
  *
  * @module
  */
@@ -10,18 +9,17 @@ import { listMembers } from '../../etcd/index.ts'
 import { parseEtcdAddress } from '../../journal/etcd/address.ts'
 import { removeMachine as endAppends } from '../../journal/etcd/claim.ts'
 import type { ProgressCallback } from '../control-socket/server.ts'
-import { currentEpoch, regionOf } from '../model/epochs.ts'
 import { fence } from './fence.ts'
 import { machineName } from '../members/credentials.ts'
 import { silentMsMax } from '../../liveness/silence.ts'
 import type { RemoteMachine } from '../members/remote-machine.ts'
 import { removalWarning } from '../model/quorum.ts'
 import { holdersOf, withoutMachine, type Registry } from '../model/registry.ts'
+import { markLeaving, removalSteps, type RemovalStep } from './removal-steps.ts'
 
 export interface RemovalOptions {
   readonly machine: number
   readonly others: readonly RemoteMachine[]
-  readonly registry: () => Registry
   readonly change: (edit: (registry: Registry) => Registry) => Promise<Registry>
   readonly etcdAddress: () => string
   /** True if the cluster's own machines run etcd. */
@@ -39,7 +37,7 @@ const pollMs = 500
  * cannot be removed yet
  */
 export const removeMachine = async (options: RemovalOptions): Promise<void> => {
-  const { machine, others, change, etcdAddress, onProgress } = options
+  const { machine, others, change, onProgress } = options
   const name = machineName(machine)
   const other = others.find(({ entry }) => entry.machine === machine)
   if (other === undefined) {
@@ -55,55 +53,35 @@ export const removeMachine = async (options: RemovalOptions): Promise<void> => {
       hint: `Run "allwrite stop" on that machine first. To remove a single node from a running machine, pass the node name to "allwrite remove".`,
     })
   }
-  requireRemovable(options.registry(), machine)
-  const leaving = await change((registry) => ({
-    ...registry,
-    machines: registry.machines.map((entry) => (entry.machine === machine ? { ...entry, leaving: true } : entry)),
-  }))
+  const leaving = await change((registry) => markLeaving(registry, machine))
   onProgress(`fencing ${name} off from the journal`)
-  // A follower has neither a claim nor a member in etcd.
-  const isHolder = holdersOf(leaving).some((entry) => entry.machine === machine)
-  if (isHolder) await endAppends(etcdAddress(), machine)
-  const nodes = options.registry().members.filter((member) => member.machine === machine)
-  for (const { node } of nodes) await fence(options.journalSocket, node)
-  if (isHolder && options.isOwnEtcd) {
-    onProgress(`removing the etcd member of ${name}`)
-    await memberIsGone(etcdAddress(), name)
-  }
-  const remaining = await change((registry) => withoutMachine(registry, machine))
-  const list = nodes.map(({ node }) => `n${node}`).join(', ')
+  const steps = removalSteps(leaving, machine, options.isOwnEtcd)
+  for (const step of steps) await perform(options, step)
+  const list = steps.flatMap((step) => (step.kind === 'fence' ? `n${step.node}` : [])).join(', ')
   onProgress(
     `removed ${name}${list === '' ? '' : ` and its nodes (${list})`}; its certificate and all existing join tokens are revoked`,
   )
-  const warning = isHolder && options.isOwnEtcd ? removalWarning(holdersOf(remaining).length) : undefined
+  const hadVote = steps.some(({ kind }) => kind === 'awaitMemberRemoval')
+  const warning = hadVote ? removalWarning(holdersOf(withoutMachine(leaving, machine)).length) : undefined
   if (warning !== undefined) onProgress(`warning: ${warning}`)
 }
 
-const requireRemovable = (registry: Registry, machine: number): void => {
-  if (registry.holders?.every((holder) => holder === machine) === true) {
-    throw new AllwriteError('configuration', `cannot remove ${machineName(machine)}: it holds the journal`, {
-      hint: 'If it is lost, run "allwrite region failover" first.',
-    })
-  }
-  const { region } = currentEpoch(registry)
-  if (
-    registry.rpoMs !== undefined &&
-    registry.machines.every((one) => one.machine === machine || regionOf(one) === region)
-  ) {
-    throw new AllwriteError(
-      'configuration',
-      `cannot remove ${machineName(machine)}: the RPO bound needs a secondary region`,
-      {
-        hint: 'Run "allwrite region rpo off" first.',
-      },
-    )
+function perform(options: RemovalOptions, step: RemovalStep): Promise<unknown> {
+  const { machine, etcdAddress } = options
+  switch (step.kind) {
+    case 'endAppends':
+      return endAppends(etcdAddress(), machine)
+    case 'fence':
+      return fence(options.journalSocket, step.node)
+    case 'awaitMemberRemoval':
+      options.onProgress(`removing the etcd member of ${machineName(machine)}`)
+      return memberIsGone(etcdAddress(), machineName(machine))
+    case 'unregister':
+      return options.change((registry) => withoutMachine(registry, machine))
   }
 }
 
-/**
- * Waits until the machine that manages the membership has removed the member (managed-etcd.ts).
- * @throws AllwriteError unavailable if the member cannot be removed yet
- */
+/** @throws AllwriteError unavailable if the member cannot be removed yet */
 const memberIsGone = async (address: string, name: string): Promise<void> => {
   const until = performance.now() + leaveWithinMsMax
   const etcd = parseEtcdAddress(address)

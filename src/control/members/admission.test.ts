@@ -1,7 +1,7 @@
 import { deepEqual, equal, ok, throws } from 'node:assert/strict'
 import { test } from 'node:test'
 import { fingerprintOf, makeAuthority } from '../../trust/certificates.ts'
-import { admitMachine } from './admission.ts'
+import { admitMachine } from './admit.ts'
 import { removedMachines, withoutMachine, type Registry } from '../model/registry.ts'
 import { parseTokenFingerprint, checkToken, makeToken, tokenLifetimeMs } from './token.ts'
 

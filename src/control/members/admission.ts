@@ -29,10 +29,8 @@ import type { ProgressCallback } from '../control-socket/server.ts'
 import { readJson, writeJson } from '../json.ts'
 import { jsonLine } from '../ipc/json-lines.ts'
 import type { LineError } from '../ipc/line-server.ts'
-import { defaults, machinePorts, nodesMax } from '../config/options.ts'
-import { currentEpoch, defaultRegion, regionOf } from '../model/epochs.ts'
+import { defaults, machinePorts } from '../config/options.ts'
 import { recordOf, requiredVersion } from '../model/version-record.ts'
-import { addressKey } from './address.ts'
 import { issueMachineCertificate } from './credentials.ts'
 import { serviceNames } from './link-config.ts'
 import type { MachineEntry, Registry } from '../model/registry.ts'
@@ -67,47 +65,6 @@ export interface Admission {
   /** The user's configuration files for all nodes, such as `pg_hba.conf`, base64-encoded. */
   readonly files: Readonly<Record<string, string>>
 }
-
-/**
- * Assigns a machine number and node numbers. A machine that is already registered keeps its numbers. A declared machine replaces
- * its former self, which is marked as leaving.
- * @throws AllwriteError configuration if the cluster is full
- */
-export const admitMachine = (registry: Registry, request: Omit<JoinRequest, 'token' | 'versionMax'>): Registry => {
-  const { nodes, ...asked } = request
-  const { machines, members, nextMachine: machine, nextNode } = registry
-  const known = machines.find((entry) => entry.id === asked.id)
-  if (known !== undefined) {
-    if (asked.region !== undefined && asked.region !== regionOf(known))
-      throw new AllwriteError('configuration', `this machine is already registered in region "${regionOf(known)}"`)
-    const entry = { ...known, ...asked }
-    return { ...registry, machines: machines.map((other) => (other === known ? entry : other)) }
-  }
-  const former = new Set(machinesReplacedBy(registry, asked).map((entry) => entry.machine))
-  const staying = members.filter((member) => !former.has(member.machine))
-  if (staying.length + nodes > nodesMax)
-    throw new AllwriteError('configuration', `the cluster has ${staying.length} nodes, and the maximum is ${nodesMax}`)
-  const added = Array.from({ length: nodes }, (_, at) => ({ node: nextNode + at, machine }))
-  const primary = currentEpoch(registry).region
-  const region = asked.region ?? primary
-  return {
-    ...registry,
-    machines: [
-      ...machines.map((entry): MachineEntry => (former.has(entry.machine) ? { ...entry, leaving: true } : entry)),
-      { machine, ...asked, ...(region !== defaultRegion && { region }) },
-    ],
-    members: [...members, ...added],
-    nextMachine: machine + 1,
-    nextNode: nextNode + nodes,
-  }
-}
-
-/** Returns the machines that a joining machine replaces: those at its address, if it is declared. */
-export const machinesReplacedBy = (
-  { machines }: Registry,
-  asked: Omit<MachineEntry, 'machine'>,
-): readonly MachineEntry[] =>
-  machines.filter((entry) => asked.isDeclared && entry.id !== asked.id && addressKey(entry) === addressKey(asked))
 
 export interface JoinOptions {
   readonly dir: string

@@ -1,6 +1,6 @@
 /**
- * The registry of machines and nodes in a multi-machine cluster. It is stored in the journal's etcd, and each machine has a copy in
- * `DIR/machines.json`.
+ * The registry: the one document that all machines of a cluster share, and change by compare-and-swap (registry/registry-cache.ts).
+ * Bound the size of any new field, because every machine reads the registry once a second.
  *
  * With regions, the machines that hold the journal also hold the registry: in etcd, or in that file if there is only one.
  * The other machines receive it with the supervisors' reports (registry-cache.ts).
@@ -101,6 +101,16 @@ export const withoutRegions = (registry: Registry): Registry => {
   const { rpoMs: _rpoMs, isRpoSuspended: _isSuspended, mustDisableSubscriptions: _mustDisable, ...common } = rest
   return { ...common, version: 1 }
 }
+
+export const withRotation = (
+  { rotation: _rotation, ...rest }: Registry,
+  rotation: RotationRecord | undefined,
+): Registry => ({
+  ...rest,
+  ...(rotation && { rotation }),
+})
+
+export const machineNumbers = ({ machines }: Registry): readonly number[] => machines.map(({ machine }) => machine)
 
 /** Returns the machines that hold the journal, in the order in which they became holders. */
 export const holdersOf = ({ machines, holders }: Registry): readonly MachineEntry[] =>

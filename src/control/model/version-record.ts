@@ -57,6 +57,18 @@ export function advance(record: VersionRecord, { self, machines, offerOf, stored
   return isNewlyPrepared ? { current, rising: { target, prepared } } : record
 }
 
+export type VersionStep =
+  /** Writes the version to this machine's `cluster.json`. */
+  | { readonly kind: 'store'; readonly version: number }
+  /** Applies {@link advance} to the latest record. */
+  | { readonly kind: 'advance'; readonly from: VersionRecord }
+
+export function nextVersionStep(record: VersionRecord, view: VersionView): VersionStep | undefined {
+  const version = requiredVersion(record)
+  if (version > view.storedVersion) return { kind: 'store', version }
+  return advance(record, view) === record ? undefined : { kind: 'advance', from: record }
+}
+
 /** @throws AllwriteError configuration if the version is already rising */
 export function hold(record: VersionRecord): VersionRecord {
   if (record.rising === undefined) return { ...record, isHeld: true }

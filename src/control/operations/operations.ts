@@ -37,7 +37,7 @@ export interface OperationsOptions {
   readonly cluster: OpenClusterDir
   /** The members' slots by node number, in ascending order. `add` and `remove` modify this map. */
   readonly slots: Map<number, NodeSlot>
-  readonly machines: Pick<Machines, 'nodes' | 'regions' | 'allocateNodeNumber' | 'unregisterNode'>
+  readonly machines: Pick<Machines, 'nodes' | 'regions' | 'registry'>
   readonly lease: DisruptionLease
   readonly makeSlot: (id: number, pgBin: string | null) => NodeSlot
   readonly pgBin: string | null
@@ -124,6 +124,28 @@ export function createOperations(options: OperationsOptions): Operations {
     options.onMembers()
   }
 
+  const unregister = (node: number): Promise<unknown> =>
+    machines.registry.change((before) => ({ ...before, members: before.members.filter((one) => one.node !== node) }))
+
+  /** Makes a new node a member, and returns its number. */
+  const register = async (onNumber?: (id: number) => Promise<void>): Promise<number> => {
+    const { machine } = machines.registry.self()
+    const { nextNode } = await machines.registry.change((before) => ({
+      ...before,
+      members: [...before.members, { node: before.nextNode, machine }],
+      nextNode: before.nextNode + 1,
+    }))
+    const node = nextNode - 1
+    try {
+      await requireFreePorts(listenHost, [nodePort(cluster.file.basePort, node)])
+      await onNumber?.(node)
+      return cluster.addMember(node)
+    } catch (thrown) {
+      await unregister(node)
+      throw thrown
+    }
+  }
+
   /**
    * Fences a stopped node and removes it from the membership.
    * @returns the new path of the node's directory
@@ -131,7 +153,7 @@ export function createOperations(options: OperationsOptions): Operations {
   const end = async (id: number): Promise<string | undefined> => {
     await fence(options.journalSocket, id)
     const kept = cluster.removeMember(id)
-    await machines.unregisterNode(id)
+    await unregister(id)
     slots.delete(id)
     membersChanged()
     const sockets = socketsIn(options.runtimeDir).node(id)
@@ -157,10 +179,7 @@ export function createOperations(options: OperationsOptions): Operations {
 
   const addOne = async (onProgress: ProgressCallback, onNumber?: (id: number) => Promise<void>): Promise<void> => {
     requireUp()
-    const number = await machines.allocateNodeNumber()
-    await requireFreePorts(listenHost, [nodePort(cluster.file.basePort, number ?? cluster.file.nextNode)])
-    await onNumber?.(number ?? cluster.file.nextNode)
-    const id = cluster.addMember(number)
+    const id = await register(onNumber)
     const slot = options.makeSlot(id, programs)
     slots.set(id, slot)
     membersChanged()

@@ -5,9 +5,8 @@
  *
  * @module
  */
-import { setTimeout as delay } from 'node:timers/promises'
-import { AllwriteError } from '../../core/errors.ts'
 import type { ProgressCallback } from '../control-socket/server.ts'
+import type { Controller } from '../controller.ts'
 import { addressKey } from '../members/address.ts'
 import { machineName } from '../members/credentials.ts'
 import type { MachineEntry } from '../model/registry.ts'
@@ -43,27 +42,26 @@ export interface DepartureOptions {
   readonly machines: () => readonly (Omit<MachineView, 'awayMs'> & { readonly isLive: boolean })[]
   readonly remove: (machine: number) => Promise<void>
   readonly onProgress: ProgressCallback
+  /** A monotonic clock, in ms. */
+  readonly now: () => number
 }
 
-/** Runs until `signal` aborts. A removal that fails is reported once, and retried. */
-export const watchDepartures = async (options: DepartureOptions, signal: AbortSignal): Promise<void> => {
+/** Each step is the number of a machine to remove. */
+export function departureController(options: DepartureOptions): Controller<number> {
   let awaySince = new Map<number, number>()
-  let reported = ''
-  for (;;) {
-    await delay(checkEveryMs, undefined, { signal })
-    const [now, machines] = [performance.now(), options.machines()]
-    const away = machines.flatMap(({ entry, isLive }) => (isLive ? [] : entry.machine))
-    awaySince = new Map(away.map((machine) => [machine, awaySince.get(machine) ?? now]))
-    const views = machines.map((one) => {
-      const since = awaySince.get(one.entry.machine)
-      return { ...one, awayMs: since === undefined ? undefined : now - since }
-    })
-    const departing = nextDeparture(options.self, views)
-    if (departing === undefined) continue
-    await options.remove(departing.machine).catch((thrown: unknown) => {
-      const text = `could not remove ${machineName(departing.machine)} yet: ${AllwriteError.from(thrown).message}`
-      if (text !== reported && !signal.aborted) options.onProgress(text)
-      reported = text
-    })
+  return {
+    everyMs: checkEveryMs,
+    next() {
+      const [now, machines] = [options.now(), options.machines()]
+      const away = machines.flatMap(({ entry, isLive }) => (isLive ? [] : entry.machine))
+      awaySince = new Map(away.map((machine) => [machine, awaySince.get(machine) ?? now]))
+      const views = machines.map((one) => {
+        const since = awaySince.get(one.entry.machine)
+        return { ...one, awayMs: since === undefined ? undefined : now - since }
+      })
+      return nextDeparture(options.self, views)?.machine
+    },
+    perform: options.remove,
+    onFailure: (message, machine = 0) => options.onProgress(`could not remove ${machineName(machine)} yet: ${message}`),
   }
 }

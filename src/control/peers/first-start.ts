@@ -22,15 +22,15 @@ import {
   type RestoreTarget,
 } from '../../backup/index.ts'
 import { AllwriteError } from '../../core/errors.ts'
-import { quoteShellWord } from '../../core/quote.ts'
 import { chooseDefaultBinaries } from '../../postgres/index.ts'
 import { formatRestoreCommand, askDestination, destinationOf, isStillWritten } from './destination.ts'
+import { requireOwnDestination } from './generation.ts'
 import { parseTime } from '../config/time.ts'
 import { defaults, type RestoreOptions, type UpOptions } from '../config/options.ts'
 import { pathsOf } from '../data-dir/cluster-dir.ts'
 import { restoreClusterDir } from '../data-dir/restore-cluster.ts'
 import type { ProgressCallback } from '../control-socket/server.ts'
-import { clusterIdOf, generationOf, withRecovery, type Lineage } from '../model/lineage.ts'
+import { generationOf, withRecovery, type Lineage } from '../model/lineage.ts'
 import { writeLineage } from '../data-dir/lineage-file.ts'
 
 export interface FirstStart {
@@ -55,14 +55,7 @@ export async function planFirstStart(start: FirstStart): Promise<(() => Promise<
       hint: 'To create an empty cluster, start without --restore-from.',
     })
   }
-  // A mirror of the destination has the same lineage, but may lack its newest commits.
-  const isSamePlace = restore?.from.replace(/\/+$/, '') === place?.where.replace(/\/+$/, '')
-  if (place !== undefined && owner !== undefined && !isSamePlace) {
-    const message = `this machine has no data, but "${place.where}" holds the backups of cluster ${clusterIdOf(owner)}`
-    throw new AllwriteError('configuration', message, {
-      hint: `Check that the disks are mounted. To continue that cluster from its backups, start with --restore-from ${quoteShellWord(place.where)}. For another cluster, choose another --backup-to.`,
-    })
-  }
+  if (place !== undefined) requireOwnDestination(place.where, owner, restore?.from)
   return restore && planRestore(start, restore, owner)
 }
 

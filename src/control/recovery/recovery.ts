@@ -23,22 +23,21 @@ import type { ProgressCallback } from '../control-socket/server.ts'
 import { lockCluster } from '../data-dir/lock.ts'
 import { deleteRegionState } from '../data-dir/region-file.ts'
 import { discardKeys } from '../rotation/keys.ts'
-import { withoutRotation } from '../registry/rotation-record.ts'
 import { readLastPgBin } from '../processes/node-slot.ts'
 import { database } from '../config/options.ts'
 import { findRunningProcesses } from '../processes/unattended.ts'
 import { issueMachineCertificate, machineName } from '../members/credentials.ts'
-import { withoutRegions, type MachineEntry, type Registry } from '../model/registry.ts'
+import type { MachineEntry, Registry } from '../model/registry.ts'
 import { readRegistry, writeRegistry } from '../data-dir/registry-file.ts'
 import { unforkedHistory } from '../../backup/history/history.ts'
 import { acceptedSecrets } from '../../core/secrets.ts'
 import { ownDataState } from '../data-dir/data-state.ts'
 import { recordedRemoval } from '../members/revocation.ts'
-import { probeAll, rejectsSecret } from '../members/probe.ts'
+import { probeAll } from '../members/probe.ts'
 import { currentEpoch, regionOf } from '../model/epochs.ts'
-import { generationOf, withRecovery, type Lineage } from '../model/lineage.ts'
-import { readLaterGeneration, settleLineage, supersededError, writeNextLineage } from '../data-dir/lineage-file.ts'
-import { survey } from '../members/survey.ts'
+import { withRecovery } from '../model/lineage.ts'
+import { readLaterGeneration, settleLineage, writeNextLineage } from '../data-dir/lineage-file.ts'
+import { nextGeneration, recoveredRegistry, requireLost } from './plan.ts'
 
 /**
  * Returns the last position in this machine's copy of the journal.
@@ -74,8 +73,11 @@ export const recoverSingleMachine = (directory: string, onProgress: ProgressCall
       })
     }
     const isSecondary = registry !== undefined && regionOf(self) !== currentEpoch(registry).region
-    if (registry !== undefined && !isSecondary) await requireLost(cluster, registry, lineage)
-    const generation = Math.max(generationOf(lineage), generationOf(later ?? lineage)) + 1
+    if (registry !== undefined && !isSecondary) {
+      const others = registry.machines.filter((entry) => entry !== self)
+      requireLost(registry, lineage, await probeAll(others, acceptedSecrets(cluster.secrets)))
+    }
+    const generation = nextGeneration(lineage, later)
     const formerMachines = registry?.machines.map(({ id }) => id) ?? []
     await stopEtcdMember(join(dir, 'etcd'))
     const { removed, journal: journalDir } = pathsOf(dir)
@@ -106,32 +108,11 @@ export const recoverSingleMachine = (directory: string, onProgress: ProgressCall
     )
   })
 
-/**
- * A recovery supersedes all other machines, so it must not begin while they are serving.
- */
-async function requireLost({ file, secrets }: ClusterDir, registry: Registry, lineage: Lineage): Promise<void> {
-  const others = registry.machines.filter(({ machine }) => machine !== file.machine)
-  const results = await probeAll(others, acceptedSecrets(secrets))
-  const { later, serving } = survey({ lineage, registry, listed: [] }, results)
-  if (later !== undefined) throw supersededError(later)
-  // Such a machine may have rotated the keys since this one last ran.
-  const running = [...serving, ...[...results].flatMap(([address, result]) => (rejectsSecret(result) ? address : []))]
-  if (running.length === 0) return
-  throw new AllwriteError('configuration', `the cluster is still running on ${running.join(', ')}`, {
-    hint: 'Start this machine with "allwrite up". To abandon the commits that it lacks instead, stop the other machines first.',
-  })
-}
-
 async function forgetOtherMachines({ dir, file }: ClusterDir, registry: Registry, self: MachineEntry): Promise<void> {
   discardKeys(dir)
   await issueMachineCertificate(dir, self.machine, self.host, await makeAuthority('allwrite'))
   deleteRegionState(dir)
-  writeRegistry(dir, {
-    ...withoutRegions(withoutRotation(registry)),
-    // A machine without a stored lineage would take a cluster with a known machine ID for its own (survey.ts).
-    machines: [{ ...self, id: randomUUID() }],
-    members: file.members.map((node) => ({ node, machine: self.machine })),
-  })
+  writeRegistry(dir, recoveredRegistry(registry, self, randomUUID(), file.members))
 }
 
 const reconcileNodes = async (

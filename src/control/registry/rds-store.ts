@@ -1,11 +1,11 @@
 /**
- * Stores the state of the RDS API, which all machines share (registry/shared-state.ts).
+ * Stores the state of the RDS API in the registry.
  *
  * @module
  */
 import { randomUUID } from 'node:crypto'
 import { AllwriteError } from '../../core/errors.ts'
-import type { SharedState } from './shared-state.ts'
+import { changeField, type RegistryCache } from './registry-cache.ts'
 import { emptyState, type RdsState } from '../model/rds-state.ts'
 
 export interface RdsStore {
@@ -22,14 +22,14 @@ export interface RdsStore {
 const stateBytesMax = 256 * 1024
 const editsKept = 16
 
-export function createRdsStore(shared: SharedState): RdsStore {
+export function createRdsStore(registry: Pick<RegistryCache, 'now' | 'change'>): RdsStore {
   return {
     get stored() {
-      return shared.stored.rds
+      return registry.now().rds
     },
     change(edit) {
       const id = randomUUID()
-      return shared.change('rds', (before) => edited(before, id, edit))
+      return changeField(registry, 'rds', (before) => edited(before, id, edit))
     },
   }
 }

@@ -1,6 +1,7 @@
 /**
- * This supervisor's copy of the registry. It is stored in the cluster directory, and also in etcd once the cluster has
- * one. This module polls the copy in etcd, and publishes the address and options that this machine was started with.
+ * The registry, as this supervisor reads and changes it. Every cluster has one, and only this directory knows where it is stored: in
+ * the files of a single machine (local-store.ts), in etcd, or in another region. This module polls the copy in etcd, and publishes the
+ * address and options that this machine was started with.
  *
  * With regions, a machine that does not hold the journal sends each change to one that does, as a compare-and-swap.
  *
@@ -11,7 +12,7 @@ import { isDeepStrictEqual } from 'node:util'
 import { AllwriteError } from '../../core/errors.ts'
 import { timeLimit } from '../../journal/cancel.ts'
 import type { PeerOptions } from '../config/options.ts'
-import { storedVersionOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
+import type { OpenClusterDir } from '../data-dir/cluster-dir.ts'
 import { currentEpoch, isNewer, isSameEpoch } from '../model/epochs.ts'
 import { handoverError } from '../model/handover-error.ts'
 import type { OwnAddress } from '../members/address.ts'
@@ -25,6 +26,7 @@ import {
 } from '../model/registry.ts'
 import { openRegistry, type RegistryStore } from './etcd-store.ts'
 import { readRegistry, writeRegistry } from '../data-dir/registry-file.ts'
+import { adoptRotationFile, LocalStore } from './local-store.ts'
 
 /** The polling interval for the registry, in ms. */
 const pollEveryMs = 1_000
@@ -40,6 +42,8 @@ export interface RegistryCacheOptions {
   readonly preferZone: string | undefined
   /** Set if this machine runs with a peer list. */
   readonly peers: PeerOptions | undefined
+  /** True if an earlier supervisor of a single machine has left it paused. */
+  readonly isPaused: boolean
   /** Returns the address of the journal's etcd. */
   readonly etcdAddress: () => string
   /** Returns false while this machine has not finished entering the registry's epoch. */
@@ -51,10 +55,7 @@ export interface RegistryCacheOptions {
 }
 
 export interface RegistryCache extends Disposable {
-  /**
-   * Returns the current registry.
-   * @throws AllwriteError internal if the cluster was never opened to other machines
-   */
+  /** Returns the latest known registry. Callers must not modify it. */
   readonly now: () => Registry
   /**
    * Returns this machine's entry, with this start's address and options even if they have not been published yet.
@@ -67,6 +68,8 @@ export interface RegistryCache extends Disposable {
   readonly isRemoved: boolean
   /** Sets this machine's address. `write` stores it, and `watch` publishes it. */
   setAddress(address: OwnAddress): void
+  /** Opens the cluster to other machines, with this one as the first. */
+  open(address: Pick<MachineEntry, 'id' | 'host' | 'isDetected'>): void
   /** Writes the local copy: the given registry, or by default the current one with this start's address and options. */
   write(registry?: Registry): void
   /**
@@ -86,26 +89,38 @@ export interface RegistryCache extends Disposable {
   watch(signal: AbortSignal): Promise<void>
 }
 
+/** Replaces one field of the registry with the result of `edit`, which may be called several times, and may receive its own result. */
+export const changeField = async <Name extends keyof Registry>(
+  registry: Pick<RegistryCache, 'change'>,
+  name: Name,
+  edit: (before: Registry[Name]) => NonNullable<Registry[Name]>,
+): Promise<void> => void (await registry.change((before) => ({ ...before, [name]: edit(before[name]) })))
+
 export const createRegistryCache = (options: RegistryCacheOptions): RegistryCache => {
   const { cluster, etcdAddress } = options
   const { dir } = cluster
-  let registry = readRegistry(dir)
+  const local = new LocalStore(cluster, options.isPaused)
+  /** The contents of `machines.json`. A crash while the cluster was being opened can leave a file that does not count. */
+  let registry = cluster.file.machine === undefined ? undefined : readRegistry(dir)
+  registry &&= adoptRotationFile(dir, registry)
   let store: RegistryStore | undefined
   let isClosed = false
 
-  /** While the journal is still local, `cluster.json` is authoritative for this machine's nodes and the cluster version. */
   const now = (): Registry => {
-    const { machine } = cluster.file
-    if (registry === undefined || machine === undefined)
-      throw new AllwriteError('internal', 'the machine registry is not initialized')
-    if (cluster.file.journal !== undefined || registry.epochs !== undefined) return registry
-    const { members, nextNode } = cluster.file
-    const clusterVersion = { current: storedVersionOf(cluster.file) }
-    return { ...registry, members: members.map((node) => ({ node, machine })), nextNode, clusterVersion }
+    if (registry === undefined && cluster.file.machine !== undefined)
+      throw new AllwriteError('configuration', `the registry of machines is missing from "${dir}"`)
+    return registry !== undefined && (isShared() || hasBeenRemoved()) ? registry : local.read(registry)
+  }
+
+  const persist = (next: Registry): void => {
+    const stored = isShared() ? next : local.write(next)
+    if (cluster.file.machine === undefined) return
+    writeRegistry(dir, stored)
+    registry = stored
   }
 
   const self = (): MachineEntry => {
-    const entry = now().machines.find(({ machine }) => machine === cluster.file.machine)
+    const entry = now().machines.find(({ machine }) => machine === (cluster.file.machine ?? 1))
     if (entry !== undefined) return withStartOptions(entry)
     throw removedError(cluster)
   }
@@ -155,9 +170,7 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
     // If a failover has lost this machine's registration, another machine may have its number.
     const { machine, id } = self()
     const isReplaced = next.machines.some((entry) => entry.machine === machine && entry.id !== id)
-    const adopted = isReplaced ? withoutMachine(next, machine) : next
-    writeRegistry(dir, adopted)
-    registry = adopted
+    persist(isReplaced ? withoutMachine(next, machine) : next)
     options.onChange()
   }
 
@@ -254,9 +267,12 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
       return hasBeenRemoved()
     },
     // With regions, only a holder may change the registry, so `watch` publishes the options.
-    write(next = hasRegions() ? now() : withLocalSettings(now())) {
-      registry = next
-      writeRegistry(dir, next)
+    write: (next = hasRegions() ? now() : withLocalSettings(now())) => persist(next),
+    open(first) {
+      const opened = local.write({ ...now(), machines: [{ ...now().machines[0]!, ...first }] })
+      writeRegistry(dir, opened)
+      cluster.change({ machine: 1 })
+      registry = adoptRotationFile(dir, opened)
     },
     setAddress: (next) => void (address = next),
     change,

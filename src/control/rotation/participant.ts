@@ -19,7 +19,7 @@ import type { NodeSlot } from '../processes/node-slot.ts'
 import type { Operations } from '../operations/operations.ts'
 import { enterPhase } from './keys.ts'
 import { advance, nextStep, recordOutcome, type Step } from '../model/rotation-phases.ts'
-import type { RecordStore } from '../registry/rotation-record.ts'
+import type { RecordStore } from './record.ts'
 
 export interface ParticipantOptions {
   readonly cluster: OpenClusterDir

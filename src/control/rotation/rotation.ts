@@ -19,7 +19,7 @@ import { generateKeys, installKeys, keysSchema, rotationIdOf, storeKeys, type Ke
 import { participate, type ParticipantOptions } from './participant.ts'
 import { begin, canBegin, describeRotation, isExposed, nextStep } from '../model/rotation-phases.ts'
 import type { RotationRecord, RotationStatus } from '../model/rotation-phases.ts'
-import { createRecordStore } from '../registry/rotation-record.ts'
+import { createRecordStore } from './record.ts'
 
 export interface Rotation {
   /** Undefined if no rotation is in progress. */
@@ -46,7 +46,7 @@ const stalledMsMax = 60_000
 export function openRotation(options: ParticipantOptions): Rotation {
   const { cluster, machines, isUp } = options
   installKeys(cluster)
-  const store = createRecordStore(cluster, machines.registry)
+  const store = createRecordStore(machines.registry)
   const self = (): number => cluster.file.machine ?? 1
   const isAway = (machine: number): boolean =>
     machine !== self() && !machines.others.some(({ entry, isLive }) => entry.machine === machine && isLive)

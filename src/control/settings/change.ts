@@ -14,6 +14,7 @@ import { storedOf, validateHere, type SettingsHost } from './host.ts'
 import { readLocalText } from './local-files.ts'
 import { fileNames, revisionOf } from '../model/settings.ts'
 import type { FileName, PerFile, SettingsRequest, StoredFile, StoredSettings } from '../model/settings.ts'
+import { changeField } from '../registry/registry-cache.ts'
 import { describeChanges, withSetting } from './text.ts'
 
 /** The limit on each file as JSON. Every machine reads the registry once a second, so it must stay small. */
@@ -31,7 +32,7 @@ export async function changeSettings(
   differing: () => Promise<readonly FileName[]>,
   onProgress: ProgressCallback,
 ): Promise<void> {
-  const { shared } = host.machines
+  const { registry } = host.machines
   for (let attempt = 0; attempt < attemptsMax; attempt++) {
     const base = storedOf(host)
     const edited = await differing()
@@ -47,7 +48,7 @@ export async function changeSettings(
     // This also runs if nothing has changed, because only the swap shows that `base` is current.
     const wanted = revisionOf({ ...base, ...changed })
     let isStored = false
-    await shared.change('settings', (before: StoredSettings = {}) => {
+    await changeField(registry, 'settings', (before: StoredSettings = {}) => {
       isStored = [revisionOf(base), wanted].includes(revisionOf(before))
       return isStored ? { ...before, ...changed } : before
     })

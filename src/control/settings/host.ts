@@ -18,7 +18,7 @@ export interface SettingsHost {
   readonly cluster: ClusterDir
   readonly options: Pick<UpOptions, 'pgBin'>
   readonly slots: ReadonlyMap<number, NodeSlot>
-  readonly machines: Pick<Machines, 'shared' | 'others' | 'nodes' | 'ownerOf' | 'version'>
+  readonly machines: Pick<Machines, 'registry' | 'others' | 'nodes' | 'ownerOf' | 'version'>
   readonly operations: Pick<Operations, 'isBusy' | 'canRestart' | 'restart' | 'start'>
   readonly proxy: Pick<Child, 'pid'>
   readonly isUp: () => boolean
@@ -27,7 +27,7 @@ export interface SettingsHost {
   readonly log: (text: string) => void
 }
 
-export const storedOf = ({ machines }: SettingsHost): StoredSettings => machines.shared.stored.settings ?? {}
+export const storedOf = ({ machines }: SettingsHost): StoredSettings => machines.registry.now().settings ?? {}
 
 /** Returns true if the node's agent has finished its start, and so has read the configuration files. */
 export const isRunning = ({ agentStatus }: NodeSlot): boolean =>

@@ -160,7 +160,7 @@ export function createClusterSettings(host: SettingsHost): ClusterSettings {
   return {
     async start() {
       using limit = timeLimit(signal, refreshMsMax)
-      await machines.shared.refresh(limit.signal).catch(() => undefined)
+      await machines.registry.refresh(limit.signal).catch(() => undefined)
       await reconcileSerially()
       // The loops are separate, so that a slow restart cannot delay new authentication rules.
       void repeat(reconcileSerially)

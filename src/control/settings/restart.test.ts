@@ -16,10 +16,11 @@ const fatal = 'huge_pages = on'
 
 /** Creates three machines with one node each. A node stays down if it starts with {@link fatal}. */
 function simulate(root: string) {
-  const shared = {
-    stored: { settings: {} as StoredSettings },
-    change: async (_: string, edit: (before: StoredSettings) => StoredSettings) =>
-      void (shared.stored.settings = edit(shared.stored.settings)),
+  const shared = { stored: { settings: {} as StoredSettings } }
+  const registry = {
+    now: () => shared.stored,
+    change: async (edit: (before: typeof shared.stored) => typeof shared.stored) =>
+      (shared.stored = edit(shared.stored)),
   }
   const members = new Set([1, 2, 3])
   const starts: number[] = []
@@ -42,7 +43,7 @@ function simulate(root: string) {
     const host = {
       cluster: { dir },
       slots: new Map([[id, slot]]),
-      machines: { shared, ownerOf: (node: number) => (members.has(node) ? {} : undefined) },
+      machines: { registry, ownerOf: (node: number) => (members.has(node) ? {} : undefined) },
       operations: { isBusy: false, canRestart: () => true, restart: start, start },
       isUp: () => true,
       log: () => undefined,

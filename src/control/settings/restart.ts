@@ -18,6 +18,7 @@ import type { NodeSlot } from '../processes/node-slot.ts'
 import { describeError, isRunning, storedOf, type SettingsHost } from './host.ts'
 import { isInstalled } from './local-files.ts'
 import type { StoredSettings } from '../model/settings.ts'
+import { changeField } from '../registry/registry-cache.ts'
 import { restartKeyOf } from './text.ts'
 
 export interface SettingsRestart {
@@ -61,7 +62,7 @@ export function createSettingsRestart(host: SettingsHost): SettingsRestart {
   const isMember = (node: number | undefined): boolean =>
     node !== undefined && (slots.has(node) || machines.ownerOf(node) !== undefined)
   const moveLock = (from: number | undefined, to: number | undefined): Promise<void> =>
-    machines.shared.change('settings', (before: StoredSettings = {}) => {
+    changeField(machines.registry, 'settings', (before: StoredSettings = {}) => {
       const { restartingNode, ...files } = before
       return restartingNode === from ? { ...files, ...(to !== undefined && { restartingNode: to }) } : before
     })

@@ -84,7 +84,6 @@ class ClusterServices {
   #api: ClusterApi | undefined
   #webConsole: ConsoleServer | undefined
   #hba: HbaSource | undefined
-  #pausedHere: boolean
   #hasFailedNodes = false
   #sentProxies = { ids: '', atMs: -Infinity }
   /** The operator state as it was last written. */
@@ -94,7 +93,6 @@ class ClusterServices {
     const state = (): ClusterStatus['state'] => this.#lifecycle.state
     const log = (text: string): void => parts.report({ event: 'progress', text })
     this.#parts = parts
-    this.#pausedHere = parts.operatorState.paused
     this.#written = JSON.stringify(parts.operatorState)
     this.#lifecycle = new Lifecycle(parts, { stopBackups: () => backups.stop(), close: () => this.#close() })
     this.#proxies = new RemoteProxies(parts, {
@@ -108,7 +106,7 @@ class ClusterServices {
     const backups = createClusterBackups({ ...parts, state })
     this.#reports = new ClusterReports(parts, {
       state,
-      isPaused: () => parts.machines.paused ?? this.#pausedHere,
+      isPaused: () => this.#isPaused,
       backups,
       proxies: this.#proxies,
       settings: () => this.#settings,
@@ -249,10 +247,13 @@ class ClusterServices {
     for (const { child } of ownNodes(this.#parts)) child.send({ type: 'failed_nodes', nodes, goneMachines })
   }
 
-  async #setPaused(wanted: boolean): Promise<void> {
-    this.#pausedHere = wanted
+  get #isPaused(): boolean {
+    return this.#parts.machines.registry.now().paused === true
+  }
+
+  async #setPaused(paused: boolean): Promise<void> {
+    await this.#parts.machines.registry.change((before) => ({ ...before, paused }))
     this.#saveOperatorState()
-    await this.#parts.machines.setPaused(wanted)
     this.#changed()
   }
 
@@ -261,7 +262,7 @@ class ClusterServices {
     const chosen = (isIt: (slot: NodeSlot) => boolean) =>
       ownNodes(this.#parts).flatMap((slot) => (isIt(slot) ? [slot.id] : []))
     const operatorState: OperatorState = {
-      paused: this.#pausedHere,
+      paused: this.#isPaused,
       stopped: chosen((slot) => slot.staysDown),
       draining: chosen((slot) => slot.status(0).draining),
     }

@@ -245,6 +245,7 @@ async function startLocked(
     address: options.address,
     peers: options.peers,
     destination: destinationOf(options),
+    isPaused: operatorState.paused,
     hasBackupSchedule: options.backupSchedule !== undefined,
     renewJournal: async () => {
       if (await journal.reopen()) return

@@ -1,9 +1,8 @@
 /**
  * This supervisor's part in holding and raising the cluster version (ADR 84).
  *
- * While the machine is the whole cluster, the version is in `cluster.json` and the hold is a file (hold-file.ts). Once
- * machines share a registry, both are recorded there (version-record.ts), and `cluster.json` states the version that a
- * release must support to open the directory.
+ * The registry records the version and the hold (version-record.ts). `cluster.json` states the version that a release must support to
+ * open the directory.
  *
  * @module
  */
@@ -15,13 +14,15 @@ import { storedVersionOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts
 import type { ProgressCallback } from '../control-socket/server.ts'
 import { machineName } from '../members/credentials.ts'
 import type { RegistryCache } from '../registry/registry-cache.ts'
-import type { Registry } from '../model/registry.ts'
+import { machineNumbers, type Registry } from '../model/registry.ts'
 import { readRegistry } from '../data-dir/registry-file.ts'
 import type { RemoteMachine } from '../members/remote-machine.ts'
 import { requireUpgradedPeers, riseToOldestVersion } from '../migrations/cluster-version.ts'
 import { hasHoldFile, removeHoldFile, writeHoldFile } from '../data-dir/hold-file.ts'
 import { requireSupportedVersion, type Software } from '../model/releases.ts'
-import { advance, hold, recordOf, requiredVersion, unhold, type VersionRecord } from '../model/version-record.ts'
+import { advance, hold, nextVersionStep, recordOf, requiredVersion, unhold } from '../model/version-record.ts'
+import type { VersionRecord, VersionStep, VersionView } from '../model/version-record.ts'
+import { pauseUntil, runController, type Controller } from '../controller.ts'
 
 export interface ClusterVersionOptions {
   readonly cluster: OpenClusterDir
@@ -70,8 +71,7 @@ export function createClusterVersion(options: ClusterVersionOptions): ClusterVer
   // `recover` leaves a registry that is no longer shared. Its hold must stay in effect.
   if (!registry.isShared && readRegistry(dir)?.clusterVersion?.isHeld) writeHoldFile(dir)
   const self = (): number => cluster.file.machine ?? 1
-  const record = (): VersionRecord =>
-    registry.isShared ? recordOf(registry.now()) : { current: storedVersionOf(cluster.file) }
+  const record = (): VersionRecord => recordOf(registry.now())
   const software = (): Software => ({
     release,
     versionMax: newestClusterVersion,
@@ -83,20 +83,14 @@ export function createClusterVersion(options: ClusterVersionOptions): ClusterVer
     const offered = machine === self() ? software() : other?.software
     return offered?.isReady === true ? offered.versionMax : 0
   }
-  const advanced = (before: Registry): VersionRecord =>
-    advance(recordOf(before), {
-      self: self(),
-      machines: before.machines.map(({ machine }) => machine),
-      offerOf,
-      storedVersion: storedVersionOf(cluster.file),
-    })
+  const viewOf = (before: Registry): VersionView => ({
+    self: self(),
+    machines: machineNumbers(before),
+    offerOf,
+    storedVersion: storedVersionOf(cluster.file),
+  })
   const change = async (edit: (before: Registry) => VersionRecord): Promise<void> =>
     void (await registry.change((before) => ({ ...before, clusterVersion: edit(before) })))
-  const store = (clusterVersion: number): void => {
-    requireSupportedVersion(clusterVersion)
-    if (clusterVersion > storedVersionOf(cluster.file)) cluster.change({ clusterVersion })
-  }
-
   /** Moves a hold from this machine's file to the registry, so that it survives the loss of the machine. */
   const shareHold = async (): Promise<void> => {
     await change((before) => (recordOf(before).rising ? recordOf(before) : hold(recordOf(before))))
@@ -104,34 +98,26 @@ export function createClusterVersion(options: ClusterVersionOptions): ClusterVer
     if (record().isHeld !== true) onProgress('could not hold the cluster version, because it is already rising')
   }
 
-  const step = async (): Promise<void> => {
-    if (!registry.isShared) return store(offerOf(self()))
-    if (hasHoldFile(dir)) await shareHold()
-    store(requiredVersion(record()))
-    if (JSON.stringify(advanced(registry.now())) !== JSON.stringify(record())) await change(advanced)
-  }
-
   let announced = record().current
-  let reportedFailure: string | undefined
-  const poll = async (): Promise<void> => {
-    try {
-      await step()
-      const { current } = record()
-      if (current === announced) return
+  const controller: Controller<VersionStep | { readonly kind: 'shareHold' | 'announce' }> = {
+    everyMs: pollEveryMs,
+    next() {
+      if (registry.isShared && hasHoldFile(dir)) return { kind: 'shareHold' }
+      const step = nextVersionStep(record(), viewOf(registry.now()))
+      return step ?? (record().current === announced ? undefined : { kind: 'announce' })
+    },
+    async perform(step) {
+      if (step.kind === 'shareHold') return shareHold()
+      if (step.kind === 'advance') return change((before) => advance(recordOf(before), viewOf(before)))
+      if (step.kind === 'store') {
+        requireSupportedVersion(step.version)
+        return cluster.change({ clusterVersion: step.version })
+      }
       options.onVersion()
-      announced = current
-      onProgress(`the cluster version is now ${current}`)
-    } catch (thrown) {
-      const { message } = AllwriteError.from(thrown)
-      if (message !== reportedFailure && !signal.aborted) onProgress(`could not update the cluster version: ${message}`)
-      reportedFailure = message
-    }
-  }
-  const watch = async (): Promise<void> => {
-    for (;;) {
-      await delay(pollEveryMs, undefined, { signal })
-      await poll()
-    }
+      announced = record().current
+      onProgress(`the cluster version is now ${announced}`)
+    },
+    onFailure: (message) => onProgress(`could not update the cluster version: ${message}`),
   }
 
   /** Returns the names of the machines that keep the version from rising to this release's, apart from a hold. */
@@ -175,15 +161,12 @@ export function createClusterVersion(options: ClusterVersionOptions): ClusterVer
       await requireUpgradedPeers(options)
     },
     migrate: () => riseToOldestVersion(options),
-    watch: () => void watch().catch(() => undefined),
-    async hold() {
-      if (registry.isShared) await change((before) => hold(recordOf(before)))
-      else writeHoldFile(dir)
-    },
+    watch: () => void runController(controller, pauseUntil(signal)),
+    hold: () => change((before) => hold(recordOf(before))),
     async raise() {
       if (record().rising === undefined && waitingFor().length > 0) throw notReadyError()
       removeHoldFile(dir)
-      if (registry.isShared) await change((before) => unhold(recordOf(before)))
+      await change((before) => unhold(recordOf(before)))
       const deadline = performance.now() + raiseWithinMsMax
       while (announced < newestClusterVersion) {
         if (performance.now() > deadline) throw notReadyError()

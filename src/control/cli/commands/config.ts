@@ -16,8 +16,7 @@ import { dataOption, examples } from '../option.ts'
 import { printProgress } from '../../terminal.ts'
 import { requestSupervisor } from '../../control-socket/client.ts'
 import { fieldsOf, type Fields } from '../../json.ts'
-import { readRegistry } from '../../data-dir/registry-file.ts'
-import { readUnsharedDocuments } from '../../registry/shared-state.ts'
+import { readDocuments } from '../../registry/local-store.ts'
 import { requireStorableSize } from '../../settings/change.ts'
 import { readLocalText } from '../../settings/local-files.ts'
 import type { ConfigurationStatus, FileName, SettingsRequest } from '../../model/settings.ts'
@@ -65,7 +64,7 @@ function addAssignment(text: string, earlier: readonly [string, string][] = []):
 async function show({ data, hba }: Fields): Promise<void> {
   const name = hba === true ? 'pg_hba.conf' : 'postgresql.conf'
   const { dir } = await readStatus(String(data))
-  const stored = (readRegistry(dir) ?? readUnsharedDocuments(dir)).settings?.[name]
+  const stored = readDocuments(dir).settings?.[name]
   if (stored === undefined) printProgress(`no ${name} is stored for the cluster; this machine uses the following`)
   process.stdout.write(stored?.text ?? (await readLocalText(dir, name)))
 }

@@ -45,7 +45,7 @@ async function readAwsIdentities(path: string): Promise<string | null> {
 /** @throws AllwriteError configuration if a file is unreadable */
 export async function readLoginConfig({ cluster, machines }: LiveClusterParts): Promise<LoginConfig> {
   const { root, aws } = pathsOf(cluster.dir)
-  const stored = machines.shared.stored.settings?.['pg_hba.conf']?.text
+  const stored = machines.registry.now().settings?.['pg_hba.conf']?.text
   const files = {
     'pg_hba.conf': stored ?? (await readLocalText(cluster.dir, 'pg_hba.conf')),
     'root.crt': (await readTextFile(root)) ?? null,

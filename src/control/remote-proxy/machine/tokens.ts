@@ -8,6 +8,7 @@ import { rereading } from '../../../core/secrets.ts'
 import { readSecretFile } from '../../config/option-files.ts'
 import type { LiveClusterParts } from '../../cluster-parts.ts'
 import { formatToken, generateToken, peerTokenName, tokenNamePattern, tokenOfPeerSecret, verifierOf } from '../token.ts'
+import { changeField } from '../../registry/registry-cache.ts'
 import type { Verifier } from '../../model/remote-proxies.ts'
 
 /** Every machine reads the verifiers once a second, with the registry. */
@@ -32,7 +33,7 @@ export class ProxyTokens {
 
   /** The verifiers of the valid tokens. */
   get verifiers(): readonly Verifier[] {
-    const { verifiers = [], revokedPeerKey } = this.#parts.machines.shared.stored.proxyTokens ?? {}
+    const { verifiers = [], revokedPeerKey } = this.#parts.machines.registry.now().proxyTokens ?? {}
     const peer = this.#peerVerifier
     return peer === undefined || peer.storedKey === revokedPeerKey ? verifiers : [peer, ...verifiers]
   }
@@ -51,7 +52,7 @@ export class ProxyTokens {
     if (cluster.file.machine === undefined || address !== undefined) await machines.makeToken(address)
     const token = generateToken(name)
     const verifier = verifierOf(token)
-    await machines.shared.change('proxyTokens', (before) => {
+    await changeField(machines.registry, 'proxyTokens', (before) => {
       const others = (before?.verifiers ?? []).filter(({ storedKey }) => storedKey !== verifier.storedKey)
       if (others.some((other) => other.name === name))
         throw new AllwriteError('configuration', `proxy token "${name}" already exists`, {
@@ -71,13 +72,13 @@ export class ProxyTokens {
 
   async revoke(name: string): Promise<void> {
     const { machines } = this.#parts
-    await machines.shared.refresh(AbortSignal.timeout(refreshMsMax))
+    await machines.registry.refresh(AbortSignal.timeout(refreshMsMax))
     const revoked = this.verifiers.find((verifier) => verifier.name === name)
     if (revoked === undefined)
       throw new AllwriteError('configuration', `proxy token ${JSON.stringify(name)} does not exist`, {
         hint: '"allwrite status" lists the tokens.',
       })
-    await machines.shared.change('proxyTokens', (before) => ({
+    await changeField(machines.registry, 'proxyTokens', (before) => ({
       ...before,
       verifiers: (before?.verifiers ?? []).filter((verifier) => verifier.name !== name),
       ...(name === peerTokenName && { revokedPeerKey: revoked.storedKey }),
