@@ -22,7 +22,7 @@ import { mutantConcurrency, usePatchedBuilds } from './workshops.ts'
  * The durations of successive attempts, in seconds. A surviving mutant gets a longer run on a new cluster, because a
  * busy machine may do little in the first.
  */
-const loadSeconds = [2.5, 5, 10]
+const loadSeconds = [2.5, 5, 10, 20, 40]
 /** The time to wait for quiescence, in ms. After that, only the clients' observations are checked. */
 const quietMsMax = 4_000
 
