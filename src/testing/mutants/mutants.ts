@@ -47,6 +47,13 @@ const simulation = (says: RegExp): CaughtByTest => ({
   says,
 })
 
+const controlPlane = (says: RegExp): CaughtByTest => ({
+  kind: 'test',
+  file: 'control/simulator.test.js',
+  test: 'under faults and concurrent operators, one cluster forms, keeps its commits and converges',
+  says,
+})
+
 const model = (says: RegExp): CaughtByTest => ({
   kind: 'test',
   file: 'core/certifier.test.js',
@@ -549,5 +556,40 @@ export const mutants: readonly Mutant[] = [
       'replay/abandon',
       'if a node hangs in the middle of an announced response, no row is sent twice',
     ),
+  },
+  {
+    name: "planned actions ignore each other's lease",
+    file: 'control/disruption/lease.js',
+    original: 'rival === undefined',
+    replacement: 'true',
+    caughtBy: controlPlane(/the last (?:serving node|copy) is gone/),
+  },
+  {
+    name: 'a machine gets its vote before its data',
+    file: 'etcd/membership-plan.js',
+    original: '!lacksData ||',
+    replacement: 'true ||',
+    caughtBy: controlPlane(/is replaced: the last copy is gone/),
+  },
+  {
+    name: 'a machine ignores a later generation',
+    file: 'control/members/survey.js',
+    original: "relationOf(theirs, lineage) === 'later'",
+    replacement: 'false',
+    caughtBy: controlPlane(/commits beside a later generation/),
+  },
+  {
+    name: 'empty machines create a cluster over its backups',
+    file: 'control/peers/generation.js',
+    original: 'owner === undefined ||',
+    replacement: 'true ||',
+    caughtBy: controlPlane(/although the first has backups/),
+  },
+  {
+    name: 'a machine creates a cluster while a peer is away',
+    file: 'control/peers/decision.js',
+    original: 'obstacles.length > 0',
+    replacement: 'false',
+    caughtBy: controlPlane(/creates a second cluster/),
   },
 ]
