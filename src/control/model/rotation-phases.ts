@@ -79,6 +79,16 @@ export const nextStep = ({ id, phase, confirmed }: RotationRecord, machines: rea
   return machine === undefined ? undefined : { id, phase, machine }
 }
 
+/** Returns what a machine must do next. `advance` is due if the only machine that had not confirmed the phase was removed. */
+export function nextOwnStep(
+  record: RotationRecord | undefined,
+  machines: readonly number[],
+  self: number,
+): Step | 'advance' | undefined {
+  const step = record && (nextStep(record, machines) ?? 'advance')
+  return step === 'advance' || step?.machine === self ? step : undefined
+}
+
 /** Begins the next phase if all machines have confirmed this one. Returns undefined if the rotation is complete. */
 export const advance = (
   record: RotationRecord | undefined,

@@ -10,6 +10,7 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import type { OpenClusterDir } from '../data-dir/cluster-dir.ts'
+import { runController } from '../controller.ts'
 import { BusyError, type DisruptionLease } from '../disruption/lease.ts'
 import type { ProgressCallback } from '../control-socket/server.ts'
 import { issueMachineCertificate, readAuthority } from '../members/credentials.ts'
@@ -18,7 +19,7 @@ import type { Child } from '../processes/child.ts'
 import type { NodeSlot } from '../processes/node-slot.ts'
 import type { Operations } from '../operations/operations.ts'
 import { enterPhase } from './keys.ts'
-import { advance, nextStep, recordOutcome, type Step } from '../model/rotation-phases.ts'
+import { advance, nextOwnStep, recordOutcome, type Step } from '../model/rotation-phases.ts'
 import type { RecordStore } from './record.ts'
 
 export interface ParticipantOptions {
@@ -45,38 +46,35 @@ export async function participate(options: ParticipantOptions, store: RecordStor
   /** The restarts are not repeated if a later part of their step, or its confirmation, fails. */
   let attempt = { step: '', restartedNodes: new Set<number>(), isDone: false }
 
-  const poll = async (): Promise<void> => {
+  const next = (): Step | 'advance' | undefined => {
     const { record, machines } = store.now()
-    if (record === undefined) return
-    const step = nextStep(record, machines)
-    // The only machine that had not confirmed the phase was removed.
-    if (step === undefined) return void (await store.change((state) => advance(state.record, state.machines)))
-    if (step.machine !== (cluster.file.machine ?? 1)) return
+    return nextOwnStep(record, machines, cluster.file.machine ?? 1)
+  }
+
+  const perform = async (step: Step | 'advance'): Promise<unknown> => {
+    if (step === 'advance') return store.change((state) => advance(state.record, state.machines))
     if (attempt.step !== JSON.stringify(step))
       attempt = { step: JSON.stringify(step), restartedNodes: new Set(), isDone: false }
     let problem: string | undefined
     try {
       attempt.isDone ||= await execute(options, step, attempt.restartedNodes)
-      if (!attempt.isDone) return
+      if (!attempt.isDone) return undefined
     } catch (thrown) {
       // This machine has no problem, so the command keeps waiting.
       if (thrown instanceof BusyError) return delay(retryMs, undefined, { ref: false })
       problem = AllwriteError.from(thrown).message
     }
     // A node that was stopped with its supervisor may have been skipped, and may be left running for the next one.
-    if (!isUp()) return
-    if (problem === undefined || problem !== record.problem?.message) {
+    if (!isUp()) return undefined
+    if (problem === undefined || problem !== store.now().record?.problem?.message) {
       onProgress(`key rotation: phase "${step.phase}" ${problem === undefined ? 'is complete' : `failed: ${problem}`}`)
       await store.change((state) => recordOutcome(state.record, step, state.machines, problem))
     }
-    if (problem !== undefined) await delay(retryMs, undefined, { ref: false })
+    return problem === undefined ? undefined : delay(retryMs, undefined, { ref: false })
   }
 
-  while (isUp()) {
-    // The journal reports an etcd or a primary region that does not respond.
-    await poll().catch(() => undefined)
-    await delay(pollEveryMs, undefined, { ref: false })
-  }
+  // The journal reports an etcd or a primary region that does not respond.
+  await runController({ everyMs: pollEveryMs, next, perform }, (ms) => delay(ms, undefined, { ref: false }).then(isUp))
 }
 
 /** @returns false if the keys have not arrived yet, or another action has the disruption lease */

@@ -18,6 +18,7 @@ import type { NodeSlot } from '../processes/node-slot.ts'
 import { describeError, isRunning, storedOf, type SettingsHost } from './host.ts'
 import { isInstalled } from './local-files.ts'
 import type { StoredSettings } from '../model/settings.ts'
+import { nextRestartStep } from './restart-steps.ts'
 import { changeField } from '../registry/registry-cache.ts'
 import { restartKeyOf } from './text.ts'
 
@@ -99,21 +100,21 @@ export function createSettingsRestart(host: SettingsHost): SettingsRestart {
       if (!host.isUp() || (file !== undefined && !isInstalled(cluster.dir, 'postgresql.conf', file))) return
       const key = await wantedKey(stored)
       const pending = await findPending(key)
-      if (holder === undefined || !isMember(holder)) {
-        const next = pending.find(({ id }) => operations.canRestart(id))
-        if (next !== undefined && !operations.isBusy) await moveLock(holder, next.id)
-        return
-      }
-      const slot = slots.get(holder)
-      if (slot === undefined) return
-      if (!pending.includes(slot)) {
-        failure = undefined
-        return moveLock(holder, undefined)
-      }
-      if (key === undefined || hasFailed(holder, key) || operations.isBusy || slot.staysDown) return
-      if (!slot.child.wanted) return restart(slot, key)
-      const isOutdated = isRunning(slot) && key !== (await runningKey(holder))
-      if (isOutdated && operations.canRestart(holder)) await restart(slot, key)
+      const nodes = await Array.fromAsync(slots.values(), async (slot) => {
+        const { id, child, staysDown } = slot
+        const canRestart = operations.canRestart(id)
+        const mayApply = key !== undefined && !hasFailed(id, key) && !staysDown
+        const canApply =
+          mayApply && (!child.wanted || (canRestart && isRunning(slot) && key !== (await runningKey(id))))
+        return { id, isPending: pending.includes(slot), canApply, canRestart }
+      })
+      const step = nextRestartStep({ holder, isHolderMember: isMember(holder), nodes, isBusy: operations.isBusy })
+      const slot = step && slots.get(step.node)
+      if (step?.kind === 'lock') await moveLock(holder, step.node)
+      if (step?.kind === 'restart' && slot !== undefined && key !== undefined) await restart(slot, key)
+      if (step?.kind !== 'unlock') return
+      failure = undefined
+      await moveLock(holder, undefined)
     },
   }
 }
