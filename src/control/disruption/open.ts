@@ -28,11 +28,15 @@ async function ask(other: RemoteMachine): Promise<readonly MachineView[]> {
   return Promise.race([answer, delay(answerMsMax, [], { ref: false })])
 }
 
-export function openDisruptions(status: () => MachineView, others: () => readonly RemoteMachine[]): Disruptions {
+export function openDisruptions(
+  status: () => MachineView,
+  others: () => readonly RemoteMachine[],
+  pollVotes: () => Promise<unknown>,
+): Disruptions {
   const askOthers = async (): Promise<readonly MachineView[]> => {
     const asked = others().filter(({ isLive, hasOtherHistory }) => isLive && !hasOtherHistory)
     return (await Promise.all(asked.map(ask))).flat()
   }
   const lease = new DisruptionLease({ status, askOthers, pause, newId: randomUUID })
-  return { lease, stop: new StopCoordinator({ status, pause, lease }) }
+  return { lease, stop: new StopCoordinator({ status, pause, lease, pollVotes }) }
 }

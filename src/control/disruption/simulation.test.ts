@@ -57,7 +57,7 @@ class Simulation {
       pause: (meanMs: number) => wait(2 * meanMs),
     }
     const lease = new DisruptionLease(options)
-    return { lease, stop: new StopCoordinator({ ...options, lease }), wait }
+    return { lease, stop: new StopCoordinator({ ...options, lease, pollVotes: async () => undefined }), wait }
   }
 
   async operate(machine: Machine, action: 'remove' | 'restart' | 'stop'): Promise<void> {

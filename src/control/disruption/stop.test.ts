@@ -38,7 +38,7 @@ const createCluster = (count: number, voters = count) => {
     }
     const lease = new DisruptionLease({ ...options, askOthers, newId: () => id })
     leases.set(id, lease)
-    return new StopCoordinator({ ...options, lease })
+    return new StopCoordinator({ ...options, lease, pollVotes: async () => undefined })
   }
   const coordinators: ReadonlyMap<string, StopCoordinator> = new Map(
     ids.map((id, index) => [id, createCoordinator(id, index)]),

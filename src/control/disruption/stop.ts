@@ -12,6 +12,8 @@ import { whyMachineIsNeeded } from './view.ts'
 
 export interface StopCoordinatorOptions extends Pick<DisruptionLeaseOptions, 'status' | 'pause'> {
   readonly lease: DisruptionLease
+  /** Brings the votes in the status up to date. They cannot change while this machine has the lease. */
+  readonly pollVotes: () => Promise<unknown>
 }
 
 /** An election or a container restart takes fewer attempts. After that, a stop costs nothing, and may be part of the repair. */
@@ -66,7 +68,11 @@ export class StopCoordinator {
   async #check(signal: AbortSignal): Promise<{ readonly reason: string | undefined; readonly othersWaiting?: number }> {
     using stack = new DisposableStack()
     try {
-      const view = await stack.use(await this.#options.lease.hold(action)).observe()
+      const { lease, status, pollVotes } = this.#options
+      const held = stack.use(await lease.hold(action))
+      // Without a quorum, the poll would only time out.
+      if (missingQuorum(status().machines ?? []) === undefined) await pollVotes().catch(() => undefined)
+      const view = await held.observe()
       const reason = signal.aborted ? 'the stop was cancelled' : whyMachineIsNeeded(view)
       if (reason === undefined) stack.move()
       return { reason, othersWaiting: view.others.filter(({ isWaitingToStop }) => isWaitingToStop).length }

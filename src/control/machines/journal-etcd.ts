@@ -86,6 +86,7 @@ export class JournalEtcd {
       isLive: (machine) => others.get(machine)?.isLive ?? false,
       lacksData: (machine) =>
         this.#parts.status()?.find(({ id }) => id === machineName(machine))?.data === 'incomplete',
+      lease: options.lease,
       onProgress: options.onProgress,
     })
   }

@@ -72,6 +72,7 @@ export interface Machines extends AsyncDisposable {
   readonly swapRegistry: RegistryCache['swap']
   readonly registry: Pick<RegistryCache, 'now' | 'self' | 'change' | 'refresh'>
   readonly restartEtcd: ManagedEtcd['restart']
+  readonly pollEtcd: ManagedEtcd['poll']
   /** The nodes on other machines, in ascending order. */
   readonly nodes: readonly NodeReport[]
   /** Returns the name of the node's machine, if the cluster has several machines. */
@@ -242,6 +243,8 @@ class ClusterMachines implements Machines {
   }
 
   readonly restartEtcd: Machines['restartEtcd'] = () => this.#etcd.member.restart()
+
+  readonly pollEtcd: Machines['pollEtcd'] = () => this.#etcd.member.poll()
 
   readonly swapRegistry: Machines['swapRegistry'] = async (base, next) => {
     const mustWait = next.handover !== undefined && this.regions.controller.isMovingJournal

@@ -22,6 +22,7 @@ test('a removed machine can read the state of the members while it stops, but ge
     refreshRegistry: async () => registry,
     isJournalConnected: () => false,
     onPoll: () => undefined,
+    lease: () => assert.fail(),
     lacksData: () => false,
     isLive: () => false,
     onProgress: () => undefined,

@@ -31,10 +31,11 @@ import {
 import type { EtcdMember, LocalEtcdMember } from '../../etcd/index.ts'
 import { formatEtcdAddress, type EtcdAddress } from '../../journal/etcd/address.ts'
 import type { ProgressCallback } from '../control-socket/server.ts'
+import type { DisruptionLease } from '../disruption/lease.ts'
 import type { MachineStatus } from '../model/status.ts'
 import { credentialFiles, machineName, writeRevocationList } from '../members/credentials.ts'
 import { findBetterLeader } from './leader-placement.ts'
-import { managesMembership, nextMemberChange } from './membership.ts'
+import { changeMembership, managesMembership, type VoteChange } from './membership.ts'
 import { holdersOf, removedMachines, type MachineEntry, type Registry } from '../model/registry.ts'
 import { silentMsMax } from '../../liveness/silence.ts'
 import { silenceLimit } from '../../liveness/timers.ts'
@@ -55,6 +56,7 @@ export interface ManagedEtcdOptions {
   readonly isJournalConnected: () => boolean
   readonly isLive: (machine: number) => boolean
   readonly lacksData: (machine: number) => boolean
+  readonly lease: () => DisruptionLease
   readonly onProgress: ProgressCallback
 }
 
@@ -65,6 +67,8 @@ export interface ManagedEtcd {
   address(): string
   /** Returns the state of a machine's member as of the last poll. It must not throw while a removed machine stops. */
   stateOf(machine: number): Pick<MachineStatus, 'vote' | 'etcd'>
+  /** Polls the members now, if this machine runs one. */
+  poll(): Promise<unknown>
   /** Returns the machine whose member was the leader at the last poll. */
   leader(): number | undefined
   /** Makes this machine's member reject the certificates of all removed machines. */
@@ -221,10 +225,9 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     const { signal } = limit
     const view = { ...options, self: self().machine, members, registry: await options.refreshRegistry(signal) }
     if (!managesMembership(view)) return
-    const change = nextMemberChange(view)
-    if (change?.kind === 'promote') await promoteMember(address, change.member.id, signal)
-    if (change?.kind === 'remove') await removeMember(address, change.member.id, signal)
-    if (change === undefined) await placeLeader(address, members, signal)
+    const perform = async ({ kind, member: { id } }: VoteChange): Promise<void> =>
+      void (await (kind === 'promote' ? promoteMember : removeMember)(address, id, signal))
+    if (!(await changeMembership(view, options.lease(), perform))) await placeLeader(address, members, signal)
   }
 
   let placedAt = -Infinity
@@ -310,6 +313,7 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
             ...(voters && { vote: voters.has(machineName(machine)) }),
             ...(responding && { etcd: responding.has(machine) ? 'up' : 'down' }),
           },
+    poll: async () => running && poll(),
     leader: () => leaderMachine,
     revokeRemoved,
     restart,

@@ -1,10 +1,12 @@
 /**
- * Derives the next change of etcd's membership from the registry and the machines' reports. Pure.
+ * Derives the next change of etcd's membership from the registry and the machines' reports.
  *
  * @module
  */
+import { isDeepStrictEqual } from 'node:util'
 import { formatHostPort } from '../../etcd/command-line.ts'
 import { planMemberChange, type EtcdMember, type MemberChange } from '../../etcd/index.ts'
+import type { DisruptionLease } from '../disruption/lease.ts'
 import { machineName } from '../members/credentials.ts'
 import { holdersOf, type Registry } from '../model/registry.ts'
 
@@ -21,13 +23,7 @@ export interface MembershipView {
 export const managesMembership = ({ self, registry, isLive }: MembershipView): boolean =>
   holdersOf(registry).find(({ machine }) => machine === self || isLive(machine))?.machine === self
 
-export const nextMemberChange = ({
-  self,
-  registry,
-  members,
-  isLive,
-  lacksData,
-}: MembershipView): MemberChange | undefined =>
+const nextMemberChange = ({ self, registry, members, isLive, lacksData }: MembershipView): MemberChange | undefined =>
   planMemberChange(
     members,
     holdersOf(registry).map(({ machine, host, etcd, leaving = false }) => ({
@@ -38,3 +34,32 @@ export const nextMemberChange = ({
       lacksData: lacksData(machine),
     })),
   )
+
+export type VoteChange = Exclude<MemberChange, { kind: 'join' }>
+
+/**
+ * Performs the change that is due. One that affects a running voter changes which machines the quorum can spare. It therefore holds
+ * the disruption lease, and counts only on the machines that respond then.
+ * @returns false if no change is due
+ * @throws BusyError
+ */
+export async function changeMembership(
+  view: MembershipView,
+  lease: Pick<DisruptionLease, 'hold' | 'seemsHeld'>,
+  perform: (change: VoteChange) => Promise<void>,
+): Promise<boolean> {
+  const change = nextMemberChange(view)
+  if (change === undefined || change.kind === 'join') return change !== undefined
+  const isRunning = holdersOf(view.registry).some(
+    ({ machine }) => machineName(machine) === change.member.name && (machine === view.self || view.isLive(machine)),
+  )
+  if (change.kind === 'remove' && (change.member.isLearner || !isRunning)) await perform(change)
+  else if (!lease.seemsHeld) {
+    using held = await lease.hold('a change of the voting members')
+    const { others } = await held.observe()
+    const isLive = (machine: number): boolean =>
+      others.some((one) => one.machine === machineName(machine) && one.state !== 'stopping' && !one.isAboutToStop)
+    if (isDeepStrictEqual(nextMemberChange({ ...view, isLive }), change)) await perform(change)
+  }
+  return true
+}

@@ -7,6 +7,7 @@ import type { DestinationOptions } from '../../backup/index.ts'
 import type { Child } from '../processes/child.ts'
 import type { OpenClusterDir } from '../data-dir/cluster-dir.ts'
 import type { ProgressCallback } from '../control-socket/server.ts'
+import type { DisruptionLease } from '../disruption/lease.ts'
 import type { PeerOptions } from '../config/options.ts'
 import type { LocalProcesses } from '../regions/controller.ts'
 import type { ClusterVersionOptions } from '../upgrade/cluster-version.ts'
@@ -31,6 +32,7 @@ export interface MachinesOptions extends Pick<ClusterVersionOptions, 'release' |
   readonly hasBackupSchedule: boolean
   /** From the operator state of an earlier supervisor. */
   readonly isPaused: boolean
+  readonly lease: () => DisruptionLease
   /** Returns true from the end of this machine's start until its stop begins. */
   readonly isUp: () => boolean
   /** Returns true if the journal process is ready, and etcd commits its heartbeats. */

@@ -41,7 +41,7 @@ import { createLiveCluster, type LiveCluster, type Supervisor } from './live-clu
 import { lockCluster } from '../data-dir/lock.ts'
 import { openMachines, type Machines } from '../machines/machines.ts'
 import { createNodeSlot, type NodeSlot } from '../processes/node-slot.ts'
-import { openDisruptions } from '../disruption/open.ts'
+import { openDisruptions, type Disruptions } from '../disruption/open.ts'
 import { machineName } from '../members/credentials.ts'
 import { createOperations } from '../operations/operations.ts'
 import type { UpOptions } from '../config/options.ts'
@@ -246,6 +246,7 @@ async function startLocked(
     peers: options.peers,
     destination: destinationOf(options),
     isPaused: operatorState.paused,
+    lease: () => disruptions.lease,
     hasBackupSchedule: options.backupSchedule !== undefined,
     renewJournal: async () => {
       if (await journal.reopen()) return
@@ -291,9 +292,10 @@ async function startLocked(
     })
   for (const id of members)
     slots.set(id, makeSlot(id, kept?.byNode.has(id) ? (kept.byNode.get(id) ?? null) : options.pgBin))
-  const disruptions = openDisruptions(
+  const disruptions: Disruptions = openDisruptions(
     () => ({ ...started.status(), machine: machineName(cluster.file.machine ?? 1) }),
     () => machines.others,
+    machines.pollEtcd,
   )
   const { lease } = disruptions
   const operations = createOperations({

@@ -12,19 +12,22 @@ import { runController } from '../../controller.ts'
 import { DisruptionLease } from '../../disruption/lease.ts'
 import { StopCoordinator } from '../../disruption/stop.ts'
 import type { MachineView } from '../../disruption/view.ts'
-import { managesMembership, nextMemberChange } from '../../machines/membership.ts'
+import { changeMembership, managesMembership } from '../../machines/membership.ts'
 import { markLeaving, removalSteps } from '../../machines/removal-steps.ts'
-import { admitMachine, joinObstacle, machinesReplacedBy } from '../../members/admit.ts'
+import { admitMachine, joinObstacle, machinesReplacedBy, requireNoRotation } from '../../members/admit.ts'
 import type { PeerState } from '../../members/probe.ts'
 import { isRemoved } from '../../members/revocation.ts'
 import { relationOfPeer, survey, type Survey } from '../../members/survey.ts'
 import { requireOtherCopy } from '../../model/copies.ts'
 import { relationOf } from '../../model/lineage.ts'
 import { missingQuorum } from '../../model/quorum.ts'
-import { removedMachines, withoutMachine, type Registry } from '../../model/registry.ts'
+import { machineNumbers, removedMachines, withoutMachine, withRotation, type Registry } from '../../model/registry.ts'
 import type { MachineStatus, NodeStatus } from '../../model/status.ts'
+import { begin, canBegin } from '../../model/rotation-phases.ts'
+import { recordOf, requiredVersion } from '../../model/version-record.ts'
 import { departureController } from '../../peers/departures.ts'
 import { stepForDestination } from '../../peers/generation.ts'
+import { assertCompatible, rotationController, versionController } from './rollouts.ts'
 import { attempt, type Life } from './scheduler.ts'
 import { unavailable, type Data, type Host, type Process, type World } from './world.ts'
 
@@ -69,7 +72,7 @@ export class Member {
       pause: async (meanMs: number) => void (await life.sleep(2 * meanMs * world.scheduler.random.next())),
     }
     this.lease = new DisruptionLease(options)
-    this.stop = new StopCoordinator({ ...options, lease: this.lease })
+    this.stop = new StopCoordinator({ ...options, lease: this.lease, pollVotes: async () => this.#pollEtcd() })
     this.writeNodes = createWriteNodeChoice({
       take: ({ id }, move) => this.#takeWrites(id, move),
       takePinned: () => assert.fail('no client uses the pinned endpoint'),
@@ -88,6 +91,13 @@ export class Member {
     this.#every(2_000, () => this.#checkStanding(false))
     this.#every(60_000, async () => this.isUp && this.#compareWithDestination())
     world.scheduler.spawn(runController(this.#departures(), life.sleep))
+    world.scheduler.spawn(
+      runController(
+        versionController(this, () => world.isUpgraded),
+        life.sleep,
+      ),
+    )
+    world.scheduler.spawn(runController(rotationController(this), life.sleep))
     while (!this.#reachesEtcd) await life.sleep(500)
     for (let found; (found = await this.#checkStanding(true)).serving.length === 0; await life.sleep(2_000))
       if (found.foreign.length === 0) {
@@ -114,13 +124,13 @@ export class Member {
     return this.data.registry.members.find(({ machine }) => machine === this.data.machine)?.node ?? 0
   }
 
-  readonly #isLive = (machine: number): boolean =>
+  readonly isLive = (machine: number): boolean =>
     machine === this.data.machine ||
     this.#world.scheduler.nowMs - (this.#reports.get(machine)?.atMs ?? -Infinity) < 2 * silentMsMax
 
   #reportOf(machine: number): Omit<Report, 'atMs'> | undefined {
     if (machine === this.data.machine) return { isServing: this.node === 'serving', isComplete: this.data.isComplete }
-    return this.#isLive(machine) ? this.#reports.get(machine) : undefined
+    return this.isLive(machine) ? this.#reports.get(machine) : undefined
   }
 
   get status(): MachineStatus[] {
@@ -151,7 +161,7 @@ export class Member {
     return {
       machine: `m${this.data.machine}`,
       state: this.isUp ? 'up' : 'starting',
-      disruptions: this.lease.announced,
+      ...(this.lease.announced.length > 0 && { disruptions: this.lease.announced }),
       ...(this.stop.isAnnounced && { isAboutToStop: true }),
       machines: this.status,
       nodes: this.data.registry.members.map(nodeOf),
@@ -190,7 +200,7 @@ export class Member {
 
   async #askOthers(): Promise<MachineView[]> {
     const others = this.data.registry.machines.filter(
-      ({ machine }) => machine !== this.data.machine && this.#isLive(machine),
+      ({ machine }) => machine !== this.data.machine && this.isLive(machine),
     )
     const views = await Promise.all(others.map(({ machine }) => attempt(() => this.#ask(machine, ({ view }) => view))))
     return views.filter((view) => view !== undefined)
@@ -214,6 +224,7 @@ export class Member {
     const receivers = world.running(data.etcd, this.#host).flatMap(({ supervisor }) => supervisor?.member ?? [])
     if (this.#reachesEtcd)
       [data.registry, data.log] = [data.etcd.registry, data.isComplete ? data.etcd.log.slice() : data.log]
+    for (const member of receivers) assertCompatible(data, member.data)
     const nodes = data.registry.members.map(({ node, machine }) => {
       const serving = this.#reportOf(machine)?.isServing === true
       return { id: node, serving, alive: serving, draining: false, lag: 0 } as NodeView
@@ -228,7 +239,7 @@ export class Member {
     const [world, { data }] = [this.#world, this]
     const { lineage, registry, machine } = data
     const isKnown = (host: Host<Member>): boolean =>
-      registry.machines.some((one) => one.host === host.name && this.#isLive(one.machine))
+      registry.machines.some((one) => one.host === host.name && this.isLive(one.machine))
     const asked = world.hosts.filter((host) => data.isOpen && host !== this.#host && (isStarting || !isKnown(host)))
     const results = await this.#supervisor.probe(asked)
     const own = { lineage, registry, listed: world.hosts.map(({ address }) => address) }
@@ -263,34 +274,37 @@ export class Member {
     world.backup = { lineage, log, atMs: world.scheduler.nowMs }
   }
 
+  #pollEtcd(): void {
+    const { etcd } = this.data
+    const voters = etcd.members.flatMap(({ name, isLearner }) => (isLearner ? [] : name))
+    const responding = this.#world
+      .running(etcd, this.#host)
+      .flatMap(({ data }) => (data && etcd.members.some(({ id }) => id === data.memberId) ? data.machine : []))
+    this.#polled = this.#reachesEtcd ? { voters, responding } : { responding: [] }
+  }
+
   /** See machines/managed-etcd.ts. */
   async #manageEtcd(): Promise<void> {
     const [world, { data }] = [this.#world, this]
     const { etcd, machine: self } = data
     const { members } = etcd
-    if (!this.#reachesEtcd) return void (this.#polled = { responding: [] })
-    const voters = members.filter(({ isLearner }) => !isLearner)
-    const memberOf = (host: Host<Member>) => members.find(({ id }) => id === host.data?.memberId)
-    const responding = world.running(etcd, this.#host).filter(memberOf)
-    this.#polled = {
-      voters: voters.map(({ name }) => name),
-      responding: responding.map((host) => host.data?.machine ?? 0),
-    }
-    if (!memberOf(this.#host)) this.#joinEtcd(responding.length === members.length)
+    this.#pollEtcd()
+    if (!this.#reachesEtcd) return
+    if (!members.some(({ id }) => id === data.memberId))
+      this.#joinEtcd(this.#polled?.responding.length === members.length)
     const registry = await this.change((before) => before)
     const lacksData = (machine: number): boolean =>
       this.status.find(({ id }) => id === `m${machine}`)?.data === 'incomplete'
-    const view = { self, registry, members, isLive: this.#isLive, lacksData }
-    const change = managesMembership(view) ? nextMemberChange(view) : undefined
-    if (change === undefined || change.kind === 'join') return
-    await this.#life.delay()
-    const { id, name } = change.member
-    const isRunning = world.running(etcd, this.#host).some((host) => host.data?.memberId === id)
-    if (!this.#reachesEtcd || (change.kind === 'promote' && !isRunning)) return
-    world.planned(`m${self} ${change.kind}s the member of ${name}`, etcd, world.scheduler.nowMs - newsMsMax, () => {
-      etcd.members = etcd.members.flatMap((one) =>
-        one.id !== id ? one : change.kind === 'remove' ? [] : { ...one, isLearner: false },
-      )
+    const view = { self, registry, members, isLive: this.isLive, lacksData }
+    if (!managesMembership(view)) return
+    await changeMembership(view, this.lease, async ({ kind, member: { id, name } }) => {
+      await this.#life.delay()
+      if (!this.#reachesEtcd) return
+      world.planned(`m${self} ${kind}s the member of ${name}`, etcd, world.scheduler.nowMs - newsMsMax, () => {
+        etcd.members = etcd.members.flatMap((one) =>
+          one.id !== id ? one : kind === 'remove' ? [] : { ...one, isLearner: false },
+        )
+      })
     })
   }
 
@@ -313,16 +327,19 @@ export class Member {
   async admit(
     asked: Parameters<typeof admitMachine>[1],
     joiner: Life,
-  ): Promise<Pick<Data, 'etcd' | 'machine' | 'registry' | 'lineage'>> {
+  ): Promise<Pick<Data, 'etcd' | 'machine' | 'registry' | 'lineage' | 'keys' | 'storedVersion'>> {
     const { etcd, lineage, registry: known, isOpen } = this.data
-    const isTaken = machinesReplacedBy(known, asked).some(({ machine }) => this.#isLive(machine))
+    const isTaken = machinesReplacedBy(known, asked).some(({ machine }) => this.isLive(machine))
     if (!isOpen || isTaken || joinObstacle(true, this.status, missingQuorum(this.status)) !== undefined)
       throw unavailable('not now')
-    const registry = await this.change((before) => admitMachine(before, asked), joiner)
+    const registry = await this.change((before) => (requireNoRotation(before), admitMachine(before, asked)), joiner)
+    const [{ keys }, storedVersion] = [this.data, requiredVersion(recordOf(registry))]
     return {
       etcd,
       lineage,
       registry,
+      keys,
+      storedVersion,
       machine: registry.machines.find(({ id }) => id === asked.id)?.machine ?? assert.fail(),
     }
   }
@@ -332,7 +349,7 @@ export class Member {
     return departureController({
       self: this.data.machine,
       machines: () =>
-        this.data.registry.machines.map((entry) => ({ entry, isLive: this.#isLive(entry.machine), peers })),
+        this.data.registry.machines.map((entry) => ({ entry, isLive: this.isLive(entry.machine), peers })),
       remove: (machine) => this.removeMachine(machine),
       onProgress: () => undefined,
       now: () => this.#world.scheduler.nowMs,
@@ -342,7 +359,7 @@ export class Member {
   /** See machines/removal.ts. */
   async removeMachine(machine: number): Promise<void> {
     requireOtherCopy(this.status, `m${machine}`)
-    if (this.#isLive(machine)) throw unavailable('it is running')
+    if (this.isLive(machine)) throw unavailable('it is running')
     const leaving = await this.change((before) => markLeaving(before, machine))
     this.#world.note(`m${this.data.machine} removes m${machine}`)
     const hasMember = (): boolean => this.data.etcd.members.some(({ name }) => name === `m${machine}`)
@@ -351,6 +368,21 @@ export class Member {
         if (++polls > 30) throw unavailable('its member cannot be removed yet')
       await this.change((before) => (kind === 'unregister' ? withoutMachine(before, machine) : before))
     }
+  }
+
+  /** See rotation/rotation.ts. */
+  async rotate(): Promise<void> {
+    const id = `key${this.#world.newId()}`
+    const registry = await this.change((before) => {
+      const machines = machineNumbers(before)
+      if (canBegin(before.rotation) && !machines.every(this.isLive)) throw unavailable('a machine is away')
+      return withRotation(before, begin(before.rotation, id, machines))
+    })
+    if (registry.rotation?.id !== id) return
+    this.#world.note(`m${this.data.machine} begins a rotation`)
+    await this.#life.sleep(1_000)
+    for (const machine of machineNumbers(registry))
+      await this.#ask(machine, ({ data }) => data.registry.rotation?.id === id && (data.receivedKey = id))
   }
 
   /** A node without data first copies a donor, which takes long. */

@@ -169,6 +169,25 @@ export class Operator {
     Supervisor.start(world, host)
   }
 
+  async rotate({ supervisor }: Host<Member>): Promise<void> {
+    const member = supervisor?.member
+    if (member?.isUp) await attempt(() => member.rotate())
+  }
+
+  /** Follows the hints of a rotation that has stalled: removes a machine that is lost, or sends new keys. */
+  finishRotation(): void {
+    const { hosts, scheduler } = this.#world
+    const member = scheduler.random.pick(hosts).supervisor?.member
+    const { etcd, registry } = member?.data ?? {}
+    if (!member?.isUp || registry?.rotation === undefined) return
+    const lost = registry.machines.find(
+      ({ machine }) => !hosts.some(({ data }) => data?.etcd === etcd && data?.machine === machine),
+    )
+    const lacksKeys = hosts.some(({ data }) => data?.etcd === etcd && data?.receivedKey !== registry.rotation?.id)
+    if (lost !== undefined) scheduler.spawn(attempt(() => member.removeMachine(lost.machine)))
+    else if (lacksKeys) scheduler.spawn(attempt(() => member.rotate()))
+  }
+
   /** Ends the drains, and gives each machine a node again. */
   restoreNodes(): void {
     for (const { supervisor } of this.#world.hosts) {

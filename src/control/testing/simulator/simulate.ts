@@ -4,7 +4,8 @@
  * 1. at most one cluster forms (supervisor.ts), and one history wins;
  * 2. no planned step takes the quorum, the last serving node or the last copy (world.ts);
  * 3. no acknowledged commit disappears without being listed, unless its disk was wiped before a recovery;
- * 4. the cluster converges once the faults stop. It may need an operator only after a lost disk or a recovery.
+ * 4. all machines accept each other's keys and formats (rollouts.ts);
+ * 5. the cluster converges once the faults stop. It may need an operator only after a lost disk or a recovery.
  *
  * @module
  */
@@ -13,6 +14,7 @@ import { createRandom, type Random } from '../../../core/testing/random.ts'
 import { voterCountFor } from '../../../etcd/membership-plan.ts'
 import { database, type Member } from './member.ts'
 import { Operator } from './operator.ts'
+import { lastVersion } from './rollouts.ts'
 import { Scheduler } from './scheduler.ts'
 import { Supervisor } from './supervisor.ts'
 import { World, type Host } from './world.ts'
@@ -21,7 +23,7 @@ import { World, type Host } from './world.ts'
 const convergenceMsMax = 240_000
 const repairsMax = 3
 
-function isConverged({ hosts }: World<Member>): boolean {
+function isConverged({ hosts, isUpgraded }: World<Member>): boolean {
   const etcd = hosts[0]?.data?.etcd
   const writeNode = etcd?.writeNodes.assignments[0]?.node
   const isHealthy = ({ supervisor }: Host<Member>): boolean => {
@@ -40,6 +42,8 @@ function isConverged({ hosts }: World<Member>): boolean {
   return (
     hosts.every(isHealthy) &&
     etcd?.registry.machines.length === hosts.length &&
+    etcd.registry.rotation === undefined &&
+    (!isUpgraded || etcd.registry.clusterVersion?.current === lastVersion) &&
     voters?.length === voterCountFor(hosts.length) &&
     etcd.members.length === hosts.length
   )
@@ -50,6 +54,7 @@ async function converges(world: World<Member>, operator: Operator): Promise<bool
   for (const untilMs = scheduler.nowMs + convergenceMsMax; scheduler.nowMs < untilMs; await scheduler.sleep(5_000)) {
     if (isConverged(world)) return true
     operator.restoreNodes()
+    operator.finishRotation()
   }
   return false
 }
@@ -67,8 +72,10 @@ function chooseEvents(world: World<Member>, operator: Operator, random: Random):
     () => Promise.all(hosts.map((host) => operator.takeNode(host, command()))),
     () => Promise.all(hosts.filter(() => random.chance(0.6)).map((host) => operator.stopAndStart(host))),
     () => operator.recoverAfterOutage(any()),
+    () => operator.rotate(any()),
+    async () => (world.isUpgraded = true),
   ]
-  return all.filter(() => random.chance(0.35))
+  return random.chance(0.1) ? [] : all.filter(() => random.chance(0.35))
 }
 
 async function schedule(world: World<Member>): Promise<void> {

@@ -12,6 +12,7 @@ import type { Registry } from '../../model/registry.ts'
 import { decide, type OwnState } from '../../peers/decision.ts'
 import { requireOwnDestination } from '../../peers/generation.ts'
 import { Member } from './member.ts'
+import { firstVersion } from './rollouts.ts'
 import { attempt, Life } from './scheduler.ts'
 import { backupPlace, ports, unavailable, type Host, type Process, type World } from './world.ts'
 
@@ -136,6 +137,7 @@ export class Supervisor implements Process<Member> {
       members: [{ node: 1, machine: 1 }],
       nextMachine: 2,
       nextNode: 2,
+      clusterVersion: { current: firstVersion },
     }
     if (isRestore) {
       const recovery = { generation: generationOf(backup.lineage) + 1, ms: 0 }

@@ -14,6 +14,7 @@ import { addressKey } from '../../members/address.ts'
 import type { PeerState, ProbeResult } from '../../members/probe.ts'
 import type { Lineage } from '../../model/lineage.ts'
 import type { Registry } from '../../model/registry.ts'
+import { recordOf, requiredVersion } from '../../model/version-record.ts'
 import type { Life, Scheduler } from './scheduler.ts'
 
 export interface Etcd {
@@ -41,6 +42,10 @@ export interface Data {
   /** True if its node has complete data. */
   isComplete: boolean
   memberId?: bigint | undefined
+  storedVersion: number
+  keys: { readonly presented: string; readonly other: string | undefined }
+  /** The keys that the last rotation has sent. */
+  receivedKey?: string
 }
 
 /** The process on a host (supervisor.ts). `M` is its part as a machine of a cluster (member.ts). */
@@ -86,6 +91,8 @@ export class World<M extends { readonly node: string }> {
   backup: { readonly lineage: Lineage; readonly log: readonly number[]; readonly atMs: number } | undefined
   /** The option `--restore-from`. */
   restoreFrom: string | undefined
+  /** True once all hosts have a release with a higher cluster version. */
+  isUpgraded = false
   readonly acknowledged: number[] = []
   /** The time of the last event that no planned action could have foreseen. */
   faultMs = -Infinity
@@ -120,7 +127,19 @@ export class World<M extends { readonly node: string }> {
     const machine = registry.machines[0]?.machine ?? assert.fail('the registry has no machine')
     const member = this.newMember(host, machine, false)
     const etcd = { id: `ca${this.newId()}`, members: [member], registry, writeNodes: noWriteNodes, log: [...log] }
-    host.data = { etcd, machine, isOpen, registry, lineage, log, hasNode: true, isComplete: true, memberId: member.id }
+    host.data = {
+      etcd,
+      machine,
+      isOpen,
+      registry,
+      lineage,
+      log,
+      hasNode: true,
+      isComplete: true,
+      memberId: member.id,
+      storedVersion: requiredVersion(recordOf(registry)),
+      keys: { presented: etcd.id, other: undefined },
+    }
   }
 
   newMember({ name }: Host<M>, machine: number, isLearner: boolean): EtcdMember {
@@ -161,8 +180,8 @@ export class World<M extends { readonly node: string }> {
    */
   planned(text: string, etcd: Etcd, sinceMs: number, step: () => void): void {
     const hasCopy = (): boolean => this.hosts.some(({ data }) => data?.etcd === etcd && data.isComplete)
-    // The cluster says that it does not tolerate the loss of its only voter.
-    const isTolerant = etcd.members.filter(({ isLearner }) => !isLearner).length > 2 || text.includes('member')
+    // With fewer than three machines, the cluster does not promise to tolerate a stop.
+    const isTolerant = etcd.registry.machines.length > 2 || text.includes('member')
     const had = { quorum: isTolerant && this.hasQuorum(etcd), node: this.hasServingNode(etcd), copy: hasCopy() }
     this.note(text)
     step()
