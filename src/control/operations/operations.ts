@@ -130,6 +130,10 @@ export function createOperations(options: OperationsOptions): Operations {
   /** Makes a new node a member, and returns its number. */
   const register = async (onNumber?: (id: number) => Promise<void>): Promise<number> => {
     const { machine } = machines.registry.self()
+    const requirePort = (node: number) => requireFreePorts(listenHost, [nodePort(cluster.file.basePort, node)])
+    // A busy port should not use up a number. Another machine may still take this one first.
+    const expected = machines.registry.now().nextNode
+    await requirePort(expected)
     const { nextNode } = await machines.registry.change((before) => ({
       ...before,
       members: [...before.members, { node: before.nextNode, machine }],
@@ -137,7 +141,7 @@ export function createOperations(options: OperationsOptions): Operations {
     }))
     const node = nextNode - 1
     try {
-      await requireFreePorts(listenHost, [nodePort(cluster.file.basePort, node)])
+      if (node !== expected) await requirePort(node)
       await onNumber?.(node)
       return cluster.addMember(node)
     } catch (thrown) {
