@@ -13,10 +13,15 @@ import { setClauseRefusal } from './set-and-show.ts'
 import { text } from '../../parser/tree.ts'
 import type { Tree } from '../../parser/tree.ts'
 
+/** Without the counters, the database would reject all DDL, including the command that resets the setting. */
+const neededForDdl = 'track_counts'
+
 const isInheritable = (name: string): boolean =>
   name.startsWith('allwrite.')
     ? isClientSetting(name)
-    : isFixedForAgent(name) || name === 'tcp_user_timeout' || rejectionReasonOf(name) === undefined
+    : isFixedForAgent(name) ||
+      name === 'tcp_user_timeout' ||
+      (name !== neededForDdl && rejectionReasonOf(name) === undefined)
 
 /**
  * Returns the rejection for the command's SET or RESET clause, or undefined if it is allowed. RESET is always allowed,
