@@ -88,7 +88,8 @@ for (const [what, setUp, transaction] of [
     await other.query('insert into sales values (1)')
     assert(await begun(other, 'loaded'), 'the commit was acknowledged before the load was committed')
     await loading
-    await other.query(`set allwrite.consistency = 'cluster'; insert into loaded (id) values (0)`)
+    await other.query(`set allwrite.consistency = 'cluster'`)
+    await other.query('insert into loaded (id) values (0)')
     assert.deepEqual((await other.query('select count(*)::int from loaded')).rows, [{ count: rows + 1 }])
     await assertAllEqual(cluster)
     await Promise.all([home.end(), other.end()])
