@@ -94,6 +94,8 @@ export interface Writeset {
   readonly slowDdl?: ChunkedChanges
   /** True if its only rows count a pooled connection's transaction, as after setval(). No schema change affects them. */
   readonly isCountOnly?: boolean
+  /** False if all of its rows belong to Allwrite's own tables. */
+  readonly writesUserTables?: boolean
   /** Whether the writeset contains notifications. */
   readonly notifies?: boolean
   /**
@@ -226,7 +228,7 @@ class Translator implements FrameReader {
   #scope: ConflictScope = 'none'
   /** Whether the record has schema changes other than journaled statements. */
   #beyondStatements = false
-  #writesUserTables = false
+  writesUserTables = false
   #counts = false
   /** Whether the replay of a statement scans a large table. */
   #scans = false
@@ -313,7 +315,7 @@ class Translator implements FrameReader {
   /** Returns the packed keys. Call it once, after all messages and statements. */
   pack(): Uint8Array {
     const { keys, dependencies } = this.#options
-    if (this.#writesUserTables && this.#renamesUnknown) keys.everyTable()
+    if (this.writesUserTables && this.#renamesUnknown) keys.everyTable()
     if (this.#placed > 0 && !this.#beyondStatements) keys.setConflictScope(this.#scope)
     if (!this.empty && !this.#keyed && !this.#counts && !holdsLocks(dependencies) && dependencies.reads.length === 0)
       return new Uint8Array(0)
@@ -393,7 +395,7 @@ class Translator implements FrameReader {
         this.#options.keys.schema(roleNames(columnText(relation, change.new, 'creator')))
     }
     // Allwrite's own tables are never renamed.
-    if (relation.schema !== 'allwrite') this.#writesUserTables = true
+    if (relation.schema !== 'allwrite') this.writesUserTables = true
     this.#options.keys.row(relation, change)
     const narrowed = this.#narrowed[local]
     if (narrowed === undefined) {
@@ -411,7 +413,7 @@ class Translator implements FrameReader {
   #copied(table: Relation, change: RowChange): void {
     if (change.kind !== 'insert') return
     const exported = exportedBy(table, change)
-    this.#keyed = this.#writesUserTables = true
+    this.#keyed = this.writesUserTables = true
     this.empty = false
     this.loads.push(exported.load)
     const relation = relationOf(exported.load)
@@ -592,6 +594,7 @@ const buildInline = (
     notifies: translator.notifies,
     isCountOnly: translator.isCountOnly,
     mayDifferInWal: translator.mayDifferInWal,
+    writesUserTables: translator.writesUserTables,
     footprint: translator.footprint,
     empty: translator.empty,
   }
@@ -654,6 +657,7 @@ const buildChunked = async (transaction: StreamedTransaction, options: WritesetO
     notifies: translator.notifies,
     footprint: translator.footprint,
     mayDifferInWal: translator.mayDifferInWal,
+    writesUserTables: translator.writesUserTables,
     truncates: translator.truncates,
     together: translator.together,
     loads: translator.loads,

@@ -189,12 +189,15 @@ export class ReservedTables {
     this.#admitted.delete(pid)
   }
 
-  /** Returns the reservations for which a record with these keys must wait. */
-  delayingCommit(pid: number, keys: Uint8Array): Reservation[] {
+  /**
+   * Returns the reservations for which a record with these keys must wait.
+   * @param isBookkeeping true if the agent itself has written only its own tables
+   */
+  delayingCommit(pid: number, keys: Uint8Array, isBookkeeping = false): Reservation[] {
     const isClosed = (one: Reservation): boolean =>
       this.#isLocal(one) ? this.#options.isCommitting(one.owner ?? 0) : one.state !== 'draining'
     return this.#applyingTo(pid).filter(
-      (one) => isClosed(one) && (one.hashes === 'all' || writesAnyTable(keys, one.hashes)),
+      (one) => isClosed(one) && (one.hashes === 'all' ? !isBookkeeping : writesAnyTable(keys, one.hashes)),
     )
   }
 
