@@ -13,7 +13,7 @@
  * 2. Only the nodes of the owner's region drain their writers and acknowledge. Secondary regions also obey the primary region's
  *    reservations, and every region obeys those for DDL.
  * 3. A commit or a retry with remote table locks (ADR 55) is not delayed, because an owner may need those locks.
- * 4. A reservation of all tables does not delay the agent's own bookkeeping. Another owner may be waiting for that, as for a sequence's range.
+ * 4. A reservation of all tables does not delay the agent's writes to its own tables. Another owner may be waiting for one, such as a sequence's lease.
  *
  * @module
  */
@@ -152,9 +152,9 @@ export const openReservations = (
       const local = sessions.get(pid)
       const done = local && transaction && reserveAtCommit(local, writeset, transaction, schema)
       if (done) return { forOthers: false, done }
-      const isBookkeeping = local === undefined && writeset.writesUserTables === false && !writeset.schemaChange
+      const isInternal = local === undefined && writeset.writesUserTables === false && !writeset.schemaChange
       const reservations =
-        reserved.isEmpty || holdsRemoteLocks(pid) ? [] : reserved.delayingCommit(pid, writeset.keys, isBookkeeping)
+        reserved.isEmpty || holdsRemoteLocks(pid) ? [] : reserved.delayingCommit(pid, writeset.keys, isInternal)
       return reservations.length === 0 ? undefined : { forOthers: true, done: reserved.waitFor(pid, reservations) }
     },
     hooks: {

@@ -149,7 +149,7 @@ test('a reservation of all tables delays every commit on the other nodes, and no
   assert.deepEqual([commitWaits(7, keyOf('a')), commitWaits(101, keyOf('a'))], [true, false])
 })
 
-test("the agent's bookkeeping waits for a reservation of its table, but not for one of all tables", () => {
+test('an internal transaction waits for a reservation of its table, but not for one of all tables', () => {
   const { reserved, want } = setUp()
   want(2, 1, '', false, 1, { tables: [], all: true, ddl: true })
   assert.equal(reserved.delayingCommit(7, keyOf('a'), true).length, 0)

@@ -191,13 +191,13 @@ export class ReservedTables {
 
   /**
    * Returns the reservations for which a record with these keys must wait.
-   * @param isBookkeeping true if the agent itself has written only its own tables
+   * @param isInternal true if the transaction is the agent's, and writes only Allwrite's own tables
    */
-  delayingCommit(pid: number, keys: Uint8Array, isBookkeeping = false): Reservation[] {
+  delayingCommit(pid: number, keys: Uint8Array, isInternal = false): Reservation[] {
     const isClosed = (one: Reservation): boolean =>
       this.#isLocal(one) ? this.#options.isCommitting(one.owner ?? 0) : one.state !== 'draining'
     return this.#applyingTo(pid).filter(
-      (one) => isClosed(one) && (one.hashes === 'all' ? !isBookkeeping : writesAnyTable(keys, one.hashes)),
+      (one) => isClosed(one) && (one.hashes === 'all' ? !isInternal : writesAnyTable(keys, one.hashes)),
     )
   }
 
