@@ -104,5 +104,6 @@ export const startGalera = async (nodeCount) => {
     throw error
   }
   const target = { driver: 'mysql', host, user: account, password: account, database: account }
-  return { targets: nodes.map(({ port }) => ({ ...target, port: String(port) })), processes, stop }
+  const machines = nodes.map(({ dir }) => processesOf(dir).map(({ pid }) => pid))
+  return { targets: nodes.map(({ port }) => ({ ...target, port: String(port) })), machines, processes, stop }
 }

@@ -19,7 +19,7 @@ import { targetOf } from './sysbench.mjs'
  * @param {import('../dist/testing/plain-server.js').PlainServer} primary
  * @param {number} number
  */
-const startStandby = async (primary, number) => {
+const startStandby = async (primary, number, fsync) => {
   const binaries = await locateBinaries()
   const identity = serverIdentity()
   const dataDir = join(primary.dir, `standby${number}`)
@@ -35,7 +35,7 @@ const startStandby = async (primary, number) => {
     dataDir,
     socketDir: `${dataDir}-socket`,
     port: await freePorts(1),
-    settings: { fsync: 'off', max_connections: '300', shared_buffers: '128MB' },
+    settings: { fsync, max_connections: '300', shared_buffers: '128MB' },
     logFile: `${dataDir}.log`,
   })
 }
@@ -60,15 +60,16 @@ const requireQuorum = async (url, standbys) => {
  * @param {number} servers the primary and its standbys
  * @returns {Promise<import('./systems.mjs').Started>}
  */
-export const startStandbys = async (servers) => {
-  const primary = await startPlainServer()
+export const startStandbys = async (servers, _ports, isDurable = false) => {
+  const fsync = isDurable ? 'on' : 'off'
+  const primary = await startPlainServer({ fsync })
   const parts = [{ pid: primary.pid, stop: () => primary[Symbol.asyncDispose]() }]
   const stop = async () => {
     for (const part of parts.toReversed()) await part.stop()
   }
   try {
     for (let number = 1; number < servers; number++) {
-      const standby = await startStandby(primary, number)
+      const standby = await startStandby(primary, number, fsync)
       parts.push({ pid: standby.pid, stop: () => standby.stop('immediate') })
     }
     if (servers > 1) await requireQuorum(primary.url, servers - 1)
@@ -77,6 +78,8 @@ export const startStandbys = async (servers) => {
     parts.push(pool)
     return {
       targets: Array.from({ length: servers }, () => targetOf(pool.url)),
+      // PgBouncer, the last part, runs beside the first standby.
+      machines: parts.slice(0, -1).map(({ pid }, at) => (at === 1 ? [pid, pool.pid] : [pid])),
       processes: () => withDescendants(parts.map(({ pid }) => pid)),
       stop,
     }

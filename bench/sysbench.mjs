@@ -11,7 +11,7 @@ import { once } from 'node:events'
 import { createInterface } from 'node:readline'
 import { text } from 'node:stream/consumers'
 
-/** @typedef {{ driver: 'pgsql' | 'mysql', host: string, port: string, user: string, password: string, database: string }} Target */
+/** @typedef {{ driver: 'pgsql' | 'mysql', host: string, port: string, user: string, password: string, database: string, options?: string }} Target */
 /** `seconds` holds the number of transactions in each second that sysbench reported. */
 /** @typedef {{ tps: number, p95Ms: number, errorsPerSecond: number, seconds: number[] }} Result */
 
@@ -42,11 +42,14 @@ const argumentsFor = (/** @type {Target} */ target, size) => {
     // Three quarters of the updates then find no row and commit nothing, but still count as transactions (measured: 4 ×
     // too high).
     '--auto_inc=off',
+    // By default, three quarters of all accesses go to 1% of the rows, so that a run would measure lock waits and conflicts.
+    '--rand-type=uniform',
   ]
 }
 
-const execute = async (args, onLine = () => undefined) => {
-  const child = spawn('sysbench', args, { stdio: ['ignore', 'pipe', 'pipe'], timeout: 600_000 })
+const execute = async (args, onLine = () => undefined, options = '') => {
+  const env = { ...process.env, PGOPTIONS: options }
+  const child = spawn('sysbench', args, { env, stdio: ['ignore', 'pipe', 'pipe'], timeout: 600_000 })
   const errors = text(child.stderr)
   const lines = []
   createInterface({ input: child.stdout }).on('line', (line) => {
@@ -67,9 +70,18 @@ const perSecond = (output, label) => Number(new RegExp(`${label}:\\s+\\d+\\s+\\(
 /**
  * Runs one script on all targets at once, with the clients spread evenly.
  * @param {(second: number) => void} [onSecond] called when all targets have reported that second
+ * @param {{ rate?: number }} [how] `rate` limits the transactions per second of all targets together
  * @returns {Promise<Result>} the summed tps and errors, and the p95 of the slowest target
  */
-export const measure = async (targets, script, clients, seconds, size, onSecond = () => undefined) => {
+export const measure = async (
+  targets,
+  script,
+  clients,
+  seconds,
+  size,
+  onSecond = () => undefined,
+  { rate = 0 } = {},
+) => {
   const used = targets.slice(0, clients)
   const reports = new Map()
   const onLine = (line) => {
@@ -83,7 +95,8 @@ export const measure = async (targets, script, clients, seconds, size, onSecond 
     used.map((target, index) => {
       const threads = Math.floor(clients / used.length) + (index < clients % used.length ? 1 : 0)
       const how = [`--threads=${threads}`, `--time=${seconds}`, '--percentile=95', '--report-interval=1']
-      return execute([...argumentsFor(target, size), ...how, script, 'run'], onLine)
+      how.push(`--rate=${Math.round(rate / used.length)}`)
+      return execute([...argumentsFor(target, size), ...how, script, 'run'], onLine, target.options)
     }),
   )
   const sum = (label) => outputs.reduce((total, output) => total + perSecond(output, label), 0)

@@ -10,16 +10,18 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { allwriteBin, startCluster } from '../dist/testing/cluster.js'
 import { startPlainServer } from '../dist/testing/plain-server.js'
 import { withDescendants, processesOf } from '../dist/testing/processes.js'
+import { buildRelease, needsRelease } from '../dist/testing/releases.js'
 import { missing } from '../dist/testing/tools.js'
 import { galeraMissing, startGalera } from './galera.mjs'
 import { startStandbys } from './standbys.mjs'
 import { targetOf } from './sysbench.mjs'
+import { entries, startThreeMachines } from './three-machines.mjs'
 import { buildWithout, optimizations } from './variants.mjs'
 import { measureWorkload, prepareWorkloads, supports } from './workloads.mjs'
 
 const warmupClients = 8
-/** The `bin/allwrite` of the baseline checkout. */
-const baselineBin = process.env.ALLWRITE_BASELINE
+/** Release 0.5.0. It is the baseline, unless ALLWRITE_BASELINE names the `bin/allwrite` of another checkout. */
+const baselineCommit = 'eebf6355'
 /** A script that forwards TCP connections, run as `node SCRIPT LISTEN_PORT TARGET_PORT`. It shows the least cost of a proxy. */
 const relayScript = process.env.ALLWRITE_RELAY
 
@@ -57,10 +59,11 @@ const relay = async (nodes) => {
   }
 }
 
-/** @returns {(nodes: number, ports: 'cluster' | 'nodes', fsync?: boolean) => Promise<StartedWithUrl>} */
+/** @returns {(nodes: number, ports: string, fsync?: boolean) => Promise<StartedWithUrl>} */
 const allwrite =
   (bin) =>
   async (nodes, ports, fsync = false) => {
+    if (entries.includes(ports)) return startThreeMachines(bin, ports)
     const cluster = await startCluster({ nodes, fsync, bin })
     return {
       url: cluster.url,
@@ -90,8 +93,8 @@ export const systems = {
   allwrite: { title: 'Allwrite', start: allwrite(allwriteBin), missing: () => false },
   baseline: {
     title: 'baseline',
-    start: allwrite(baselineBin),
-    missing: () => (existsSync(baselineBin ?? '') ? false : 'ALLWRITE_BASELINE does not name a bin/allwrite'),
+    start: async (...args) => allwrite(process.env.ALLWRITE_BASELINE ?? (await buildRelease(baselineCommit)))(...args),
+    missing: () => process.env.ALLWRITE_BASELINE === undefined && needsRelease(baselineCommit),
   },
   ...Object.fromEntries(Object.keys(optimizations).map((name) => [`no-${name}`, without(name)])),
   standbys: { title: 'Standbys', start: startStandbys, missing: () => missing('pgbouncer') },
@@ -107,11 +110,12 @@ export const systemNamed = (name) => {
  * Starts the named systems that are available, and warms up their caches and JIT one at a time.
  * @param {readonly string[]} names
  * @param {{ nodes: number, ports: string, size: { tables: number, tableSize: number }, scripts: readonly string[], warmup: number }}
- * how `warmup` is in seconds per system; `ports` is `cluster` for Allwrite's cluster endpoint, or `nodes`
+ * how `warmup` is in seconds per system; `ports` is `cluster` for Allwrite's cluster endpoint, `nodes`, or an entry of three-machines.mjs
  * @returns {Promise<{ running: Map<string, Started>, notes: string[], stop: () => Promise<void> }>}
  */
 export const startWarm = async (names, { nodes, ports, size, scripts, warmup }) => {
-  if (ports !== 'cluster' && ports !== 'nodes') throw new Error('--ports must be cluster or nodes')
+  const choices = ['cluster', 'nodes', ...entries]
+  if (!choices.includes(ports)) throw new Error(`--ports must be one of ${choices.join(', ')}`)
   const running = new Map()
   const notes = []
   const stopAll = async () => {
@@ -130,7 +134,7 @@ export const startWarm = async (names, { nodes, ports, size, scripts, warmup }) 
         continue
       }
       console.error(`${system.title}: starting`)
-      const started = await system.start(nodes, ports)
+      const started = await system.start(nodes, ports, entries.includes(ports))
       running.set(name, started)
       await prepareWorkloads(started.targets, scripts, size)
     }

@@ -17,6 +17,7 @@ import { until } from './wait.ts'
 export interface TestProxy extends AsyncDisposable {
   /** Its working directory and TMPDIR. */
   readonly dir: string
+  readonly pid: number | undefined
   readonly output: string
   /** Resolves with the exit code. */
   readonly exited: Promise<unknown>
@@ -36,11 +37,11 @@ export const createProxyArgs = async (cluster: Cluster, name: string): Promise<s
     .slice(2)
 
 /** Does not wait until the proxy is ready. */
-export async function startRemoteProxy(args: readonly string[], host?: Host): Promise<TestProxy> {
+export async function startRemoteProxy(args: readonly string[], host?: Host, bin = allwriteBin): Promise<TestProxy> {
   const [address, port] = [host?.address ?? '127.0.0.1', await freePorts(4)]
   const dir = mkdtempSync(join(tmpdir(), 'allwrite-host-'))
   const own = ['--listen', address, '--base-port', String(port)]
-  const [program = '', ...words] = [...(host?.enter ?? []), allwriteBin, 'proxy', ...args, ...own]
+  const [program = '', ...words] = [...(host?.enter ?? []), bin, 'proxy', ...args, ...own]
   const child = spawn(program, words, {
     cwd: dir,
     env: { ...process.env, TMPDIR: dir },
@@ -55,6 +56,7 @@ export async function startRemoteProxy(args: readonly string[], host?: Host): Pr
   }
   return {
     dir,
+    pid: child.pid,
     exited,
     get,
     get output() {
