@@ -7,11 +7,12 @@
  * 2. If the service is not offered or does not respond, the stream is closed.
  * 3. A machine whose certificate is revoked reaches no service. It can only ask whether it is revoked, and for the parting text.
  * 4. The stream of a remote proxy reaches only {@link LinkOptions.acceptProxy}.
+ * 5. A connection that does not begin with a TLS handshake reaches only {@link LinkOptions.acceptPlain}.
  *
  * @module
  */
 import { X509Certificate } from 'node:crypto'
-import type { Socket } from 'node:net'
+import { createServer as createTcpServer, type Socket } from 'node:net'
 import { createServer, type TLSSocket } from 'node:tls'
 import { AllwriteError } from '../core/errors.ts'
 import { splitCertificates } from '../trust/certificates.ts'
@@ -39,6 +40,8 @@ export interface LinkOptions {
   readonly partingText?: () => string
   /** Takes over the stream of a remote proxy, and authenticates it. */
   readonly acceptProxy?: (stream: TLSSocket) => void
+  /** Takes over a paused connection. It is closed after {@link openWithinMs}. */
+  readonly acceptPlain?: (socket: Socket) => void
 }
 
 export interface Link extends AsyncDisposable {
@@ -56,6 +59,8 @@ const openWithinMs = 10_000
 const guestsMax = 16
 /** If the queue of connections is full, the kernel ignores handshakes, and the other machines take this one for lost. */
 const backlog = 4096
+/** The first byte of a TLS handshake record. */
+const handshakeByte = 0x16
 
 /** @throws AllwriteError configuration if it cannot listen on the address */
 export const serveLink = async (options: LinkOptions): Promise<Link> => {
@@ -68,7 +73,6 @@ export const serveLink = async (options: LinkOptions): Promise<Link> => {
   const isRevoked = (machine: string | undefined): boolean => machine !== undefined && revoked.has(machine)
   let strangers = 0
   const accept = (stream: TLSSocket): void => {
-    configureSocket(stream)
     if (stream.alpnProtocol === proxyProtocol) return options.acceptProxy?.(stream)
     const shown = stream.authorized ? stream.getPeerCertificate() : undefined
     const peer = shown && { machine: String(shown.subject.CN), cert: new X509Certificate(shown.raw) }
@@ -94,7 +98,7 @@ export const serveLink = async (options: LinkOptions): Promise<Link> => {
       else forwardToService(stream, offer)
     })
   }
-  const server = createServer(
+  const tlsServer = createServer(
     {
       ...credentials,
       minVersion: 'TLSv1.3',
@@ -106,7 +110,21 @@ export const serveLink = async (options: LinkOptions): Promise<Link> => {
     },
     accept,
   )
-  server.on('tlsClientError', () => undefined)
+  tlsServer.on('tlsClientError', () => undefined)
+  const undecided = new Set<Socket>()
+  const server = createTcpServer((socket) => {
+    const timer = setTimeout(() => socket.destroy(), openWithinMs)
+    const decided = (): void => void (undecided.delete(socket) && clearTimeout(timer))
+    undecided.add(socket)
+    configureSocket(socket)
+    socket.on('error', () => undefined).once('close', decided)
+    socket.once('data', (first: Buffer) => {
+      socket.pause().unshift(first)
+      if (first[0] !== handshakeByte) return options.acceptPlain ? options.acceptPlain(socket) : void socket.destroy()
+      decided()
+      tlsServer.emit('connection', socket)
+    })
+  })
   await new Promise<void>((resolve, reject) => {
     server.once('error', (cause) => {
       const details = { detail: cause.message, hint: 'Choose another address with --listen.', cause }
@@ -120,14 +138,14 @@ export const serveLink = async (options: LinkOptions): Promise<Link> => {
       for (const [stream, peer] of open) if (isRevoked(peer?.machine)) stream.destroy()
     },
     renew(next) {
-      server.setSecureContext({ ...next, minVersion: 'TLSv1.3' })
+      tlsServer.setSecureContext({ ...next, minVersion: 'TLSv1.3' })
       authorities = authoritiesOf(next)
       for (const [stream, peer] of open) if (peer !== undefined && !isTrusted(peer.cert)) stream.destroy()
     },
     [Symbol.asyncDispose]: () =>
       new Promise((resolve) => {
         server.close(() => resolve())
-        for (const stream of open.keys()) stream.destroy()
+        for (const stream of [...open.keys(), ...undecided]) stream.destroy()
       }),
   }
 }

@@ -48,7 +48,7 @@ export const openChannel = (socket: Socket): Channel => ({
 
 export type Opening =
   | StartupMessage
-  | Extract<StartPacket, { kind: 'cancel' }>
+  | Extract<StartPacket, { kind: 'cancel' | 'direct' }>
   /** An invalid packet. Close the connection without a response. */
   | Extract<StartPacket, { kind: 'invalid' }>
   /** An HTTP health check instead of the PostgreSQL protocol. None of its bytes have been consumed. */

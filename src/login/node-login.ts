@@ -5,13 +5,15 @@
  */
 import { connect } from 'node:net'
 import type { Socket } from 'node:net'
+import { addAbortSignal } from 'node:stream'
 import { AllwriteError } from '../core/errors.ts'
 import { startupMessage } from '../wire/pgwire/login-messages.ts'
 import type { ScramCredentials } from '../wire/pgwire/scram-client.ts'
 import { ClosedError, createByteReader } from './byte-reader.ts'
 import { loginToServer, type ServerLogin } from './server-login.ts'
 import { hungMsMax, silentMsMax } from '../liveness/silence.ts'
-import { afterSilence } from '../liveness/timers.ts'
+import { silenceLimit } from '../liveness/timers.ts'
+import { connectDirectly, type LinkAddress } from './direct/connect.ts'
 
 /** The start of the HTTP path with which an agent sends a request to another node's port (node/coordination/peer-requests.ts). */
 export const peerPathPrefix = '/peer/'
@@ -21,6 +23,8 @@ export interface NodeAddress {
   /** A value that starts with a slash is the path of a Unix socket. */
   readonly host: string
   readonly port: number
+  /** If the node is on another machine, the address of that machine's link. A login then tries a direct connection first. */
+  readonly link?: LinkAddress | undefined
   /** The bytes to send before the start-up message; may be empty (core/preamble.ts). */
   readonly preamble: Uint8Array
 }
@@ -44,10 +48,11 @@ export async function loginToNode(
   parameters: readonly (readonly [string, string])[],
   credentials: ScramCredentials,
 ): Promise<NodeLogin> {
-  const socket = connectToNode(target)
-  const reader = createByteReader(socket)
   const beganMs = performance.now()
-  using _ = afterSilence(hungMsMax, () => socket.destroy())
+  using limit = silenceLimit(hungMsMax)
+  const direct = target.link && (await connectDirectly(connectToNode(target), target.node, target.link, limit.signal))
+  const socket = addAbortSignal(limit.signal, direct ?? connectToNode(target))
+  const reader = createByteReader(socket)
   try {
     socket.write(Buffer.concat([target.preamble, startupMessage(parameters)]))
     const login = await loginToServer(socket, reader, credentials)

@@ -13,6 +13,7 @@ import pino from 'pino'
 import { createAwsConfigSource } from '../aws/config.ts'
 import { nodeBindAddresses, readAgentConfig, type AgentConfig } from '../control/processes/agent-config.ts'
 import { pathsOf } from '../control/data-dir/cluster-dir.ts'
+import { directSocketOf } from '../control/data-dir/socket-dir.ts'
 import { openChannel } from '../control/ipc/channel.ts'
 import { requestSupervisor } from '../control/control-socket/client.ts'
 import { globalDatabaseRows } from '../control/regions/global-database.ts'
@@ -326,6 +327,7 @@ const run = async (): Promise<void> => {
     running,
     ...nodeBindAddresses(config),
     port: config.listenPort,
+    directSocket: directSocketOf(config.runtimeDir),
     database: config.database,
     sessionsMax: running.server.sessionsMax,
     agentSecret: config.agentSecret,

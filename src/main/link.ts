@@ -17,6 +17,7 @@ import { Gateway, gatewayConfigReader } from '../control/remote-proxy/machine/ga
 import { AllwriteError } from '../core/errors.ts'
 import { openTunnel, type Tunnel } from '../link/client.ts'
 import { serveLink } from '../link/server.ts'
+import { createSocketPasser } from '../login/direct/pass.ts'
 import { startLogRotation } from '../postgres/index.ts'
 
 /** The retry delay if a tunnel's local socket or port is in use, in ms. */
@@ -79,6 +80,7 @@ const run = async (): Promise<void> => {
     revoked,
     partingText,
     acceptProxy,
+    acceptPlain: createSocketPasser((node) => config.directSockets[node]),
   })
   await apply()
   process.on('SIGHUP', () => {

@@ -22,6 +22,8 @@ export interface Target {
   readonly node: number
   readonly host: string
   readonly port: number
+  /** See `NodeAddress.link`. */
+  readonly link?: { readonly host: string; readonly port: number } | undefined
   /**
    * Must be the first bytes on every connection to the node, before any encryption request. May be empty. It declares
    * the endpoint's guarantee, which the node enforces for the session (core/preamble.ts).

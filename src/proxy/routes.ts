@@ -119,10 +119,11 @@ export function createRoutes(options: RoutesOptions): Routes {
     if (kind === 'reader') return encodePreamble({ kind: 'reader' })
     return kind === 'pinned' ? encodePreamble({ kind: 'pinned', epoch: view.pin.epoch }) : noBytes
   }
-  const targetOf = ({ id, host, port }: NodeView, preamble: Uint8Array): Target => ({
+  const targetOf = ({ id, host, port, link }: NodeView, preamble: Uint8Array): Target => ({
     node: id,
     host,
     port,
+    ...(link && { link }),
     preamble,
     epoch: kind === 'pinned' ? view.pin.epoch : undefined,
   })

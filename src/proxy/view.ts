@@ -20,6 +20,8 @@ const nodeSchema = v.object({
   port: lenient.count,
   /** True if the node is on another machine. */
   far: lenient.flag,
+  /** The address of the link on the node's machine, if the proxy should connect to the node directly (login/direct). */
+  link: lenient.optional(v.object({ host: v.string(), port: v.number() })),
   /** The node's region. Absent if the supervisor belongs to a release without regions. */
   region: lenient.optional(v.string()),
   /** The failure detector's verdict, such as `serving`, `silent` or `down`. */
@@ -72,6 +74,8 @@ export const viewSchema = lenient.object({
   hasOneProxy: lenient.flag,
   /** The proxy's own machine (control/machines/reachability.ts). Absent for a remote proxy, and in release 0.5.0. */
   machine: lenient.optional(v.object({ number: lenient.count, isPartitioned: lenient.flag })),
+  /** True if all nodes accept direct connections. */
+  acceptsDirect: lenient.optional(v.boolean()),
   /** See `ProxyOptions.id`. The proxy adds it to the view that it receives. */
   proxy: lenient.optional(v.string()),
   /** True while new work is paused. */

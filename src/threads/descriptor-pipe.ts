@@ -1,5 +1,5 @@
 /**
- * Passes TCP sockets between two threads over a Unix socket (SCM_RIGHTS).
+ * Passes TCP sockets between two threads or processes over a Unix socket (SCM_RIGHTS).
  *
  * `postMessage` transfers only a socket that has read nothing, and an agent returns HTTP clients after their first bytes.
  * This file therefore uses the same internal classes as `node:child_process`. No other file depends on them.
@@ -59,25 +59,45 @@ export function canPassSockets(): boolean {
 /** The accepted sockets whose descriptors belong to pipes. They must never be closed or collected. */
 const descriptorOwners: Socket[] = []
 
+const labelBytesMax = 16
+
 export class DescriptorPipe {
   readonly #handle: PipeHandle
   readonly #socket: Socket
   readonly #WriteRequest = internals.binding('stream_wrap').WriteWrap
   /** Receives each socket, paused and in the order of sending. Undefined stands for one that exceeded the limit on open files. */
-  onSocket: (socket: Socket | undefined) => void = () => undefined
+  onSocket: (socket: Socket | undefined, label: string) => void = () => undefined
 
   private constructor(fd?: number) {
     const { Pipe, constants } = internals.binding('pipe_wrap')
     const handle = (this.#handle = new Pipe(constants.IPC))
     if (fd !== undefined) assert(handle.open(fd) === 0, 'an accepted Unix socket opens as a pipe')
-    const callback = (): boolean => {
+    const buffer = Buffer.alloc(labelBytesMax)
+    const callback = (length: number): boolean => {
       const received = handle.pendingHandle
       handle.pendingHandle = undefined
-      this.onSocket(received && wrap(received, {}))
+      this.onSocket(received && wrap(received, {}), buffer.toString('latin1', 0, length))
       return true
     }
-    // Each socket travels with one byte.
-    this.#socket = wrap(handle, { allowHalfOpen: true, onread: { buffer: Buffer.alloc(1), callback } })
+    // Linux ends a read after the bytes that carry a descriptor, so each read returns one label.
+    this.#socket = wrap(handle, { onread: { buffer, callback } }).on('error', () => undefined)
+  }
+
+  static #adopt(accepted: Socket): DescriptorPipe {
+    descriptorOwners.push(accepted.unref())
+    const pipe = new DescriptorPipe(handleOf(accepted)?.fd)
+    pipe.#socket.unref().resume()
+    return pipe
+  }
+
+  /** Receives the sockets of every process that connects to the path. Each such process should stay connected. */
+  static async listen(path: string, onSocket: DescriptorPipe['onSocket']): Promise<Disposable> {
+    const server = createServer({ pauseOnConnect: true }, (accepted) => {
+      DescriptorPipe.#adopt(accepted).onSocket = onSocket
+    })
+    await once(server.listen(path).unref(), 'listening')
+    server.on('error', () => undefined)
+    return { [Symbol.dispose]: () => void server.close() }
   }
 
   /** Opens the main thread's end. @param start makes the worker connect to the path, and rejects if the worker fails */
@@ -90,10 +110,7 @@ export class DescriptorPipe {
     try {
       await once(server.listen(path), 'listening')
       const [accepted] = (await Promise.race([once(server, 'connection'), start(path)])) as [Socket]
-      descriptorOwners.push(accepted.unref())
-      const pipe = new DescriptorPipe(handleOf(accepted)?.fd)
-      pipe.#socket.unref().resume()
-      return pipe
+      return DescriptorPipe.#adopt(accepted)
     } finally {
       server.close()
       await opened.close()
@@ -101,7 +118,7 @@ export class DescriptorPipe {
     }
   }
 
-  /** Opens the worker's end. */
+  /** Opens the other end. */
   static async connect(path: string): Promise<DescriptorPipe> {
     const pipe = new DescriptorPipe()
     await once(pipe.#socket.connect(path), 'connect')
@@ -109,13 +126,19 @@ export class DescriptorPipe {
     return pipe
   }
 
+  /** From now on, the pipe does not keep the process running. */
+  onceClosed(call: () => void): void {
+    this.#socket.unref().once('close', call)
+  }
+
   /**
    * Sends a socket, which nothing else may use or destroy from now on. It emits `close` here, but its connection stays open.
+   * @param label from 1 to {@link labelBytesMax} ASCII characters
    * @returns whether the socket was sent
    */
-  send(socket: Socket): Promise<boolean> {
+  send(socket: Socket, label = '.'): Promise<boolean> {
     const handle = handleOf(socket)
-    if (handle === null) return Promise.resolve(false)
+    if (handle === null || this.#socket.destroyed) return Promise.resolve(false)
     handle.readStop()
     return new Promise((resolve) => {
       const request = new this.#WriteRequest()
@@ -123,7 +146,7 @@ export class DescriptorPipe {
         socket.destroy()
         resolve(status === 0)
       }
-      const status = this.#handle.writeUtf8String(request, '.', handle)
+      const status = this.#handle.writeUtf8String(request, label, handle)
       if (status !== 0) request.oncomplete(status)
     })
   }

@@ -68,3 +68,6 @@ export const socketsIn = (runtimeDir: string) => ({
   /** The directory for a node's own sockets. */
   node: (node: number) => `${runtimeDir}/n${node}`,
 })
+
+/** Returns the socket on which an agent receives direct connections from the link. @param nodeSockets the directory of its node's sockets */
+export const directSocketOf = (nodeSockets: string): string => `${nodeSockets}.direct`

@@ -14,7 +14,7 @@ import { serverSocketIn } from '../../postgres/index.ts'
 import { pathsOf } from '../data-dir/cluster-dir.ts'
 import { readJson } from '../json.ts'
 import { nodePort } from '../config/options.ts'
-import { socketsIn } from '../data-dir/socket-dir.ts'
+import { directSocketOf, socketsIn } from '../data-dir/socket-dir.ts'
 import { machineName } from './credentials.ts'
 import { removedMachines, type Registry } from '../model/registry.ts'
 
@@ -25,6 +25,8 @@ export interface LinkConfig {
   /** The cluster directory, which contains the certificates. */
   readonly dir: string
   readonly offers: Readonly<Record<string, LinkService>>
+  /** Where each of this machine's agents receives direct connections, by node. */
+  readonly directSockets: Readonly<Record<number, string>>
   /** The tunnels. A link process of release 0.5.0 reads this name. */
   readonly ways: readonly Tunnel[]
   /** Names of the removed machines. */
@@ -62,6 +64,7 @@ export const linkConfig = (plan: LinkPlan): LinkConfig => {
     [serviceNames.join]: { socket: sockets.join },
   }
   const tunnels: Tunnel[] = []
+  const directSockets: Record<number, string> = {}
   for (const entry of registry.machines) {
     if (entry.machine === machine) continue
     const to = { name: machineName(entry.machine), host: entry.host, port: entry.port }
@@ -78,6 +81,7 @@ export const linkConfig = (plan: LinkPlan): LinkConfig => {
     if (owner === machine) {
       offers[names.server] = { socket: serverSocketIn(directory) }
       offers[names.clients] = { port }
+      directSockets[node] = directSocketOf(directory)
       offers[names.verdicts] = { file: verdictsIn(pathsOf(dir).node(node)) }
     } else if (entry !== undefined) {
       const to = { name: machineName(owner), host: entry.host, port: entry.port }
@@ -91,6 +95,7 @@ export const linkConfig = (plan: LinkPlan): LinkConfig => {
     port,
     dir,
     offers,
+    directSockets,
     ways: tunnels,
     revoked: removedMachines(registry).map(machineName),
     epochs: registry.epochs,

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { ClusterView } from '../../proxy/index.ts'
+import type { ClusterView, NodeView } from '../../proxy/index.ts'
 import { lastPosition, wouldServe, type NodeReport } from '../model/node-report.ts'
 import { listenHost, nodePort } from '../config/options.ts'
 import type { Regions } from '../model/regions.ts'
@@ -16,13 +16,15 @@ interface ViewOptions extends Omit<ClusterView, 'nodes' | 'conflicts' | 'isolate
   readonly regions?: Pick<Regions, 'own' | 'primary' | 'regionOfNode'>
   /** Returns the nodes that clients should use. By default, each node's own state decides. */
   readonly judge?: (nodes: readonly NodeEvidence[]) => ReadonlySet<number>
+  /** Returns the address of the link on the node's machine, unless that is this machine. */
+  readonly linkOf?: (node: number) => NodeView['link']
   /** Returns the age of the data at a position, in ms. */
   readonly staleMsOf?: (position: number) => number | undefined
 }
 
 export function clusterView(
   slots: readonly NodeReport[],
-  { basePort, regions, staleMsOf, judge, ...rest }: ViewOptions,
+  { basePort, regions, staleMsOf, judge, linkOf, ...rest }: ViewOptions,
 ): ClusterView {
   const inService = judge?.(slots.map((slot) => evidenceOf(slot, regions?.regionOfNode(slot.id), rest.writeNodes)))
   const stateOf = ({ id, state }: NodeReport): NodeState => {
@@ -51,11 +53,13 @@ export function clusterView(
     nodes: nodes.map(({ slot, state, region }) => {
       const position = slot.agentStatus?.position ?? 0
       const staleMs = staleMsOf?.(position)
+      const link = rest.acceptsDirect ? linkOf?.(slot.id) : undefined
       return {
         id: slot.id,
         host: listenHost,
         port: nodePort(basePort, slot.id),
         far: slot.isFar,
+        ...(link && { link }),
         ...(region !== undefined && { region }),
         state,
         serving: state === servingStateIn(region),

@@ -3,9 +3,10 @@
  *
  * @module
  */
+import { clusterVersions } from '../../core/cluster-version.ts'
 import { createCpuMeter } from '../routes/cpu-meter.ts'
 import { newerWriteNodes, noWriteNodes, type Assignment, type WriteNodes } from '../../core/write-nodes.ts'
-import { newerPin, type ClusterView, type Pin } from '../../proxy/index.ts'
+import { newerPin, type ClusterView, type NodeView, type Pin } from '../../proxy/index.ts'
 import { generationStart } from '../../backup/history/history.ts'
 import type { createClusterBackups } from '../backups/index.ts'
 import { urlsOf } from '../data-dir/cluster-dir.ts'
@@ -188,6 +189,8 @@ export class ClusterReports {
     return clusterView(allNodes(this.#parts), {
       basePort: cluster.file.basePort,
       regions: machines.regions,
+      acceptsDirect: machines.version.current >= clusterVersions['0.6.0'],
+      linkOf: (node) => this.#linkOf(node),
       staleMsOf: (position) => this.#staleMsOf(position),
       judge: (nodes) => this.#detector.judge(nodes, performance.now()),
       // A remote proxy can commit while it has no channel to this supervisor, so a token is enough to count.
@@ -199,6 +202,13 @@ export class ClusterReports {
       paused: this.#sources.isPaused(),
       tls: options.tlsCert !== null,
     })
+  }
+
+  #linkOf(node: number): NodeView['link'] {
+    const { machines, members } = this.#parts.machines.registry.now()
+    const owner = members.find((member) => member.node === node)?.machine
+    const entry = machines.find(({ machine }) => machine === owner && machine !== this.#parts.cluster.file.machine)
+    return entry && { host: entry.host, port: entry.port }
   }
 
   #branches(): ClusterView['branches'] {

@@ -46,7 +46,14 @@ import type { Query } from '../util/query.ts'
 import type { Crash } from '../server/crash.ts'
 
 /** The names of the services and socket destinations. A database or a session is named by a number that is never reused. */
-export const names = { node: 'node', log: 'log', throttle: 'throttle', clients: 'clients', http: 'http' } as const
+export const names = {
+  node: 'node',
+  log: 'log',
+  throttle: 'throttle',
+  clients: 'clients',
+  direct: 'direct',
+  http: 'http',
+} as const
 
 export const featureServiceName = (database: number, feature: string): string => `${feature} ${database}`
 

@@ -39,6 +39,7 @@ export interface SessionsOptions {
   readonly host: string
   readonly secondHost: string | undefined
   readonly port: number
+  readonly directSocket: string
   readonly database: string
   readonly sessionsMax: number
   /** The number of session threads. If it is 1, the main thread also runs the sessions. */

@@ -30,6 +30,8 @@ export const tlsHandshakeByte = 0x16
 export const sslRequestCode = 80_877_103
 const gssRequestCode = 80_877_104
 export const cancelRequestCode = 80_877_102
+/** Allwrite's own request for a direct connection (login/direct): "Alld". */
+export const directRequestCode = 0x41_6c_6c_64
 
 export interface StartupMessage {
   readonly kind: 'startup'
@@ -54,6 +56,7 @@ export interface StartupMessage {
 export type StartPacket =
   | { readonly kind: 'ssl' }
   | { readonly kind: 'gssenc' }
+  | { readonly kind: 'direct' }
   | { readonly kind: 'cancel'; readonly pid: number; readonly secret: Buffer }
   /** Not a valid start-up packet. Close the connection without a response. */
   | { readonly kind: 'invalid'; readonly reason: string }
@@ -78,6 +81,7 @@ export const parseStartPacket = (body: Buffer): StartPacket => {
   const code = body.readUInt32BE(0)
   if (code === sslRequestCode) return { kind: 'ssl' }
   if (code === gssRequestCode) return { kind: 'gssenc' }
+  if (code === directRequestCode) return { kind: 'direct' }
   if (code === cancelRequestCode) return parseCancel(body)
   return parseStartup(code >>> 16, code & 0xffff, body)
 }

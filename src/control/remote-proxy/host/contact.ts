@@ -46,7 +46,7 @@ export class Contact implements Disposable {
   lastReport: Report | undefined
   /** The reason why the last channel failed. Undefined until one has. */
   problem: string | undefined
-  readonly #address: Address
+  readonly address: Address
   readonly #options: ContactOptions
   readonly #streams = new Set<Socket>()
   /** The silence of the machine's link. A handshake ends it too, so the streams to nodes outlive the supervisor. */
@@ -57,7 +57,7 @@ export class Contact implements Disposable {
   #isClosed = false
 
   constructor(address: Address, options: ContactOptions) {
-    this.#address = address
+    this.address = address
     this.#options = options
     void this.#run()
   }
@@ -76,7 +76,7 @@ export class Contact implements Disposable {
   }
 
   async #open(token: ProxyToken, target?: StreamRequest['target']): Promise<Socket> {
-    const stream = await openStream(this.#address, token, { instance: this.#options.instance, target })
+    const stream = await openStream(this.address, token, { instance: this.#options.instance, target })
     if (this.#isClosed) stream.destroy()
     if (stream.destroyed) throw new AllwriteError('unavailable', 'connection closed')
     this.#streams.add(stream)

@@ -13,6 +13,8 @@ import { noWriteNodes, parseWriteNodes } from '../../../core/write-nodes.ts'
 import { pipeSockets } from '../../../link/streams.ts'
 import { hungMsMax } from '../../../liveness/silence.ts'
 import { silenceLimit } from '../../../liveness/timers.ts'
+import { createByteReader } from '../../../login/byte-reader.ts'
+import { directRequest } from '../../../login/direct/protocol.ts'
 import type { ClusterSource, ClusterView, NodeView, ViewListener } from '../../../proxy/index.ts'
 import { parsePin } from '../../../proxy/view.ts'
 import type { Report } from '../protocol.ts'
@@ -29,6 +31,15 @@ export interface SourceOptions {
 const againMs = 250
 
 const asDown = (node: NodeView): NodeView => ({ ...node, state: 'down', serving: false, alive: false })
+
+/** Leaves the socket paused, with all of its bytes unread. */
+async function requestsDirect(socket: Socket): Promise<boolean> {
+  const reader = createByteReader(socket)
+  const first = await reader.peek(directRequest.length).catch(() => undefined)
+  const unread = reader.release()
+  if (socket.readable) socket.unshift(unread)
+  return first?.equals(directRequest) === true
+}
 
 export class RemoteSource implements ClusterSource, Disposable {
   view: ClusterView | undefined
@@ -70,7 +81,7 @@ export class RemoteSource implements ClusterSource, Disposable {
   }
 
   #adopt({ view, machines }: Report): void {
-    const { zone } = this.#options
+    const { zone, upstream } = this.#options
     for (const [node, server] of this.#tunnels) {
       if (view.nodes.some(({ id }) => id === node)) continue
       server.close()
@@ -79,6 +90,7 @@ export class RemoteSource implements ClusterSource, Disposable {
     const localize = (node: NodeView): NodeView => ({
       ...node,
       host: this.#openTunnel(node.id),
+      link: view.acceptsDirect ? upstream.directRouteTo(node.id)?.address : undefined,
       far: zone !== undefined && zone !== machines.find(({ nodes }) => nodes.includes(node.id))?.zone,
     })
     this.#publish({ ...view, hasOneProxy: false, machine: undefined, nodes: view.nodes.map(localize) })
@@ -103,6 +115,16 @@ export class RemoteSource implements ClusterSource, Disposable {
   async #forward(socket: Socket, node: number): Promise<void> {
     const { upstream, history } = this.#options
     socket.on('error', () => undefined)
+    if (await requestsDirect(socket)) {
+      // The tunnel's silence must be that of the node's machine, so no other machine may relay it.
+      const stream = await upstream
+        .directRouteTo(node)
+        ?.connect({ node, history })
+        .catch(() => undefined)
+      if (stream !== undefined && !socket.destroyed) return pipeSockets(socket, stream)
+      stream?.destroy()
+      return void socket.destroy()
+    }
     using limit = silenceLimit(hungMsMax)
     for (; this.isCurrent && !limit.signal.aborted; await delay(againMs)) {
       for (const contact of upstream.routesTo(node)) {

@@ -68,12 +68,22 @@ export class Upstream implements Disposable {
 
   /** Returns the contacts through which a node may be reachable, the best first: its own machine, and then those that relay to it. */
   routesTo(node: number): readonly Contact[] {
-    const owner = this.#machines.find(({ nodes }) => nodes.includes(node))?.machine
+    const owner = this.#ownerOf(node)
     const costOf = (contact: Contact): number =>
       (contact.isOverdue ? 3 : 0) + (contact.lastReport?.machine === owner ? 0 : contact === this.#source ? 1 : 2)
     return this.#ownContacts()
       .filter(({ isReachable }) => isReachable)
       .toSorted((one, other) => costOf(one) - costOf(other))
+  }
+
+  /** Returns the first of {@link routesTo}, if it leads to the node's own machine. */
+  directRouteTo(node: number): Contact | undefined {
+    const [best] = this.routesTo(node)
+    return best?.lastReport?.machine === this.#ownerOf(node) ? best : undefined
+  }
+
+  #ownerOf(node: number): number | undefined {
+    return this.#machines.find(({ nodes }) => nodes.includes(node))?.machine
   }
 
   #ownContacts(): readonly Contact[] {

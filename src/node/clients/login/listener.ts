@@ -6,6 +6,8 @@
 import { once } from 'node:events'
 import { createServer, type AddressInfo, type Server } from 'node:net'
 import { AllwriteError } from '../../../core/errors.ts'
+import { receiveSockets } from '../../../login/direct/pass.ts'
+import { canPassSockets } from '../../../threads/descriptor-pipe.ts'
 import { distributeSockets } from '../../../threads/group.ts'
 import type { Thread } from '../../../threads/thread.ts'
 import { names } from '../protocol.ts'
@@ -28,6 +30,8 @@ export interface PortOptions {
   /** 0: any free port. */
   readonly port: number
   readonly sessionsMax: number
+  /** The path at which the link passes direct connections (login/direct). */
+  readonly directSocket?: string | undefined
 }
 
 export interface Port {
@@ -45,7 +49,14 @@ export const openPort = async (options: PortOptions, threads: readonly Thread[])
   const socketsMax = socketsPerSlot * (options.sessionsMax + waitingMaxOf(options.sessionsMax))
   const accept = distributeSockets(threads, names.clients, socketsMax)
   const servers: Server[] = []
+  const direct =
+    options.directSocket !== undefined && canPassSockets()
+      ? await receiveSockets(options.directSocket, (socket, id) => {
+          void threads[id % threads.length]?.sockets.send(names.direct, socket, id)
+        })
+      : undefined
   const close = (): void => {
+    direct?.[Symbol.dispose]()
     for (const server of servers) if (server.listening) server.close()
   }
   const open = async (host: string, port: number): Promise<AddressInfo> => {

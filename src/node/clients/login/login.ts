@@ -91,6 +91,8 @@ export interface LoginContext extends Admission {
   readonly requirePinned: (epoch: number) => Promise<void>
   /** Takes over an HTTP connection, with all of its bytes still unread. */
   readonly onHttp: (socket: Socket) => void
+  /** Answers the request for a direct connection, and returns that connection. Without it, the request is refused. */
+  readonly grantDirect?: ((tunnel: Socket) => Promise<Socket>) | undefined
   /** How long a login may take (authentication_timeout). */
   readonly deadlineMs: number
   readonly auditLog?: AuditLog
@@ -172,6 +174,10 @@ export const login = async (accepted: Socket, context: LoginContext): Promise<Se
       context.onHttp(accepted)
       return undefined
     }
+    if (opening.kind === 'direct' && context.grantDirect && !channel.secure) {
+      channel.reader.release()
+      return await loginDirectly(accepted, await context.grantDirect(accepted), context)
+    }
     if (opening.kind === 'cancel') await context.cancels.cancel(opening.pid, opening.secret)
     if (opening.kind !== 'startup') {
       close()
@@ -196,6 +202,17 @@ export const login = async (accepted: Socket, context: LoginContext): Promise<Se
     clearTimeout(timer)
     context.signal?.removeEventListener('abort', stop)
   }
+}
+
+/**
+ * The proxy closes the tunnel of a session, once it has read the session's last message.
+ */
+async function loginDirectly(tunnel: Socket, direct: Socket, context: LoginContext): Promise<SessionStart | undefined> {
+  const closeTunnel = (): void => void tunnel.destroy()
+  direct.once('close', closeTunnel)
+  const session = await login(direct, { ...context, grantDirect: undefined, onHttp: (socket) => socket.destroy() })
+  if (session !== undefined) direct.off('close', closeTunnel)
+  return session
 }
 
 // Unexpected errors go only to the log. An unauthenticated client must learn nothing from them.

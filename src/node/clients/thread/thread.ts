@@ -6,6 +6,7 @@
  */
 import { acceptedSecrets, type ClusterSecrets } from '../../../core/secrets.ts'
 import { roleOf, roleRecordSql } from '../../../login/authenticate.ts'
+import { DirectGrants } from '../../../login/direct/grants.ts'
 import { openHbaSource } from '../../../login/hba-source.ts'
 import { TokenLogin } from '../../../login/iam/token-login.ts'
 import { deriveVouchKey, proxyKeys } from '../../../login/proxy-token.ts'
@@ -49,7 +50,9 @@ export const startSessionThread = async (
   const keys = proxyKeys(secrets)
   const hba = await openHbaSource(options.hbaFile)
   const cancels = createCancelRegistry(options.node, (pid, secret) => node.call('cancel', pid, secret), options)
+  const grants = new DirectGrants(options)
   const logins = createLogins({
+    grantDirect: grants.grant,
     slots: numbers,
     threads: options.count,
     sessionsMax: options.sessionsMax,
@@ -91,6 +94,7 @@ export const startSessionThread = async (
     onSession: (start) => runConnection(context, start),
   })
   sockets.receive(names.clients, logins.serve)
+  sockets.receive(names.direct, grants.receive)
   link.serve<ThreadControl>(names.node, {
     cancel: (pid, secret) => cancels.cancel(pid, secret),
     reload: () => hba.reload(),
