@@ -9,7 +9,7 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../core/errors.ts'
 import { timeLimit } from '../journal/cancel.ts'
-import type { EtcdAddress } from '../journal/etcd/address.ts'
+import type { EtcdAddress as Address } from '../journal/etcd/address.ts'
 import { EtcdError, Member, statusUnavailable } from '../journal/etcd/member.ts'
 import { bytesField, encode } from '../journal/etcd/protobuf.ts'
 import {
@@ -28,6 +28,14 @@ const answerMsMax = 10_000
 /** How long a learner may take to apply an entry of the leader's term before it is replaced, ms. */
 const learnerMsMax = 5_000
 const learnerPollMs = 100
+
+export interface EtcdAddress extends Address {
+  /**
+   * Connections that stay open for later calls, by member. A caller that polls needs them, because a TLS handshake costs both sides far
+   * more than a request. It must disconnect them.
+   */
+  readonly connections?: Map<string, Member>
+}
 
 const never = new AbortController().signal
 
@@ -154,12 +162,16 @@ const ask = (etcd: EtcdAddress, method: string, request: Buffer, signal: AbortSi
 const askOne = async <T>(etcd: EtcdAddress, signal: AbortSignal, run: (ask: Ask) => Promise<T>): Promise<T> => {
   const troubles: string[] = []
   for (const name of etcd.members) {
-    const member = new Member(name, etcd.tls)
+    const member = etcd.connections?.get(name) ?? new Member(name, etcd.tls)
+    // The call owns the connection until it has succeeded.
+    etcd.connections?.delete(name)
     using limit = timeLimit(signal, answerMsMax)
     // The signal alone would not end a request that is still waiting for its connection.
     limit.signal.addEventListener('abort', () => member.disconnect(), { once: true })
     try {
-      return await run((method, request) => member.request(method, request, limit.signal))
+      const result = await run((method, request) => member.request(method, request, limit.signal))
+      if (!signal.aborted && etcd.connections?.has(name) === false) etcd.connections.set(name, member)
+      return result
     } catch (error) {
       if (signal.aborted) throw new AllwriteError('cancelled', 'the call was cancelled', { cause: signal.reason })
       if (!(error instanceof EtcdError)) throw error
@@ -171,7 +183,7 @@ const askOne = async <T>(etcd: EtcdAddress, signal: AbortSignal, run: (ask: Ask)
       }
       troubles.push(error.message)
     } finally {
-      member.disconnect()
+      if (etcd.connections?.get(name) !== member) member.disconnect()
     }
   }
   throw new AllwriteError('unavailable', 'no etcd member responded', { detail: troubles.join('; ') })

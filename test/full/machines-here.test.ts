@@ -87,6 +87,17 @@ test('if all machines drain their node at once, one keeps serving', { skip }, as
   for (const refusal of refusals) assert.match(refusal, /no other node is serving|busy: the drain of n\d on m\d/)
 })
 
+test('if all machines stop their node at once, one keeps serving', { skip }, async () => {
+  await whole(0)
+  const run = (command: string) => machines.map((machine, at) => machine.command([command, `n${at + 1}`]))
+  const refusals = (await Promise.allSettled(run('stop'))).flatMap((one) =>
+    one.status === 'rejected' ? String(one.reason) : [],
+  )
+  await Promise.all(run('start'))
+  assert.notDeepEqual(refusals, [])
+  for (const refusal of refusals) assert.match(refusal, /(no other node is serving|busy: the stop of n\d)[^]*--force/)
+})
+
 test('a rolling restart shows on all machines, and a second one is refused', { skip }, async () => {
   const [first, second] = [await whole(0), await whole(1)]
   const restarted = first.command(['restart', '--all'])
@@ -94,8 +105,20 @@ test('a rolling restart shows on all machines, and a second one is refused', { s
     (await second.command(['status'])).includes('in progress: the restart of all nodes on m1'),
   )
   await assert.rejects(second.command(['restart', '--all']), /busy: the restart of (all nodes|n\d) on m\d/)
+  await assert.rejects(second.command(['stop']), /--force/)
   await restarted
   await whole(0)
+})
+
+test('a new supervisor adopts an agent whose options are unchanged, and does not restart it', { skip }, async () => {
+  const machine = await whole(2)
+  const agents = async () => (await machine.status()).map(({ agentPid }) => agentPid)
+  const before = await agents()
+  process.kill(machine.pid, 'SIGKILL')
+  await machine.restart()
+  await runFor(2_000)
+  await whole(2)
+  assert.deepEqual(await agents(), before)
 })
 
 test('if a machine dies, the others keep writing, and it catches up after a restart', { skip }, async () => {

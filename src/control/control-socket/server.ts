@@ -24,11 +24,14 @@ export interface ControlTarget {
   status(): ClusterStatus
   /** Shuts down all processes cleanly. A second call waits for the first. */
   stop(): Promise<void>
+  /** Resolves if this machine may stop now, and must then stop (disruption/stop.ts). */
+  beginStop(): Promise<void>
   /** Resolves when the cluster can serve without this machine, which must then stop (disruption/stop.ts). */
   waitToStop(onProgress: ProgressCallback, gone: Promise<unknown>): Promise<void>
   /** Sends SIGKILL to a node's agent and server. The node is not restarted. */
   killNode(id: number, onProgress: ProgressCallback): Promise<void>
-  stopNode(id: number, onProgress: ProgressCallback): Promise<void>
+  /** @param isChecked if true, it needs the disruption lease, and refuses to leave other machines without a serving node */
+  stopNode(id: number, onProgress: ProgressCallback, isChecked?: boolean): Promise<void>
   /** Starts a node and resolves when it is ready. Resolves immediately if it is already running. */
   startNode(id: number, onProgress: ProgressCallback): Promise<void>
   /** Adds nodes one at a time, and resolves when all of them are serving. */
@@ -148,6 +151,8 @@ export type Command = (typeof commands)[number]
 
 /** A request, sent as one line of JSON. */
 export interface ControlRequest {
+  /** For `stop` and `stop_node`: true unless the operator has forced the command. */
+  readonly isChecked?: boolean
   readonly command: Command
   /** The node's name, for commands that apply to one node. */
   readonly node?: string
@@ -266,7 +271,7 @@ async function run(
   onProgress: ProgressCallback,
   gone: Promise<unknown>,
 ): Promise<void> {
-  const { node, nodes, count, pgBin, lease, database, sessions, timeoutMs } = request
+  const { node, nodes, count, pgBin, lease, database, sessions, timeoutMs, isChecked } = request
   const terms: MoveTerms = {
     sessions: sessions === 'end' ? 'end' : 'wait',
     timeoutMs: typeof timeoutMs === 'number' ? timeoutMs : undefined,
@@ -280,10 +285,11 @@ async function run(
     case 'wait_and_stop':
     case 'stop':
       if (command === 'wait_and_stop') await controlled.waitToStop(onProgress, gone)
+      else if (isChecked === true) await controlled.beginStop()
       // Not awaited, because stopping closes the socket that carries the response.
       return void setImmediate(() => void controlled.stop().catch(() => undefined))
     case 'stop_node':
-      return controlled.stopNode(nodeOf(node), onProgress)
+      return controlled.stopNode(nodeOf(node), onProgress, isChecked === true)
     case 'kill':
       return controlled.killNode(nodeOf(node), onProgress)
     case 'start':

@@ -42,6 +42,12 @@ export class BusyError extends RefusedError {
   }
 }
 
+/** Rethrows the error of a command that `--force` runs without the lease. */
+export function suggestForce(thrown: unknown): never {
+  if (!(thrown instanceof BusyError)) throw thrown
+  throw new RefusedError(thrown.code, thrown.message, { hint: 'Try again later. To proceed anyway, add --force.' })
+}
+
 /** Resolves to false if the action is refused. */
 export const unlessRefused = (action: Promise<unknown>): Promise<boolean> =>
   action.then(

@@ -53,6 +53,17 @@ const createCluster = (count: number, voters = count) => {
   return { ids, down, joining, reasons, quorum, coordinators, stop, [Symbol.dispose]: () => gone.resolve() }
 }
 
+test('if all machines run a plain stop at once, only one stops', async () => {
+  using cluster = createCluster(3)
+  const stops = cluster.ids.map(async (id) => {
+    await cluster.coordinators.get(id)!.begin()
+    cluster.down.add(id)
+  })
+  const refusals = (await Promise.allSettled(stops)).flatMap((one) => ('reason' in one ? String(one.reason) : []))
+  assert.equal(cluster.down.size, 1)
+  for (const refusal of refusals) assert.match(refusal, /would lose the quorum|the cluster is busy: a stop/)
+})
+
 test('if all machines wait to stop at once, only a minority stops', async () => {
   for (const count of [3, 5]) {
     using cluster = createCluster(count)

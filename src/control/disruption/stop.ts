@@ -1,14 +1,15 @@
 /**
- * `allwrite stop --wait`: delays the stop of this machine until the cluster can serve without it (ADR 103). Between two checks, the
- * machine does not hold the disruption lease.
+ * Checks under the disruption lease whether this machine may stop. `allwrite stop --wait` repeats its check until the cluster can serve
+ * without the machine (ADR 103), and does not hold the lease in between.
  *
  * @module
  */
 import { AllwriteError } from '../../core/errors.ts'
 import type { ProgressCallback } from '../control-socket/server.ts'
+import { refuseUnlessForced } from '../model/copies.ts'
 import { missingQuorum } from '../model/quorum.ts'
-import { BusyError, type DisruptionLease, type DisruptionLeaseOptions } from './lease.ts'
-import { whyMachineIsNeeded } from './view.ts'
+import { BusyError, suggestForce, type DisruptionLease, type DisruptionLeaseOptions } from './lease.ts'
+import { whyMachineIsNeeded, whyStopHarms } from './view.ts'
 
 export interface StopCoordinatorOptions extends Pick<DisruptionLeaseOptions, 'status' | 'pause'> {
   readonly lease: DisruptionLease
@@ -37,6 +38,20 @@ export class StopCoordinator {
   /** True while no other machine may rely on this one. */
   get isAnnounced(): boolean {
     return this.#options.lease.announced.some((one) => one.action === action)
+  }
+
+  /**
+   * Resolves if the caller must stop this machine, which then keeps the lease until it exits.
+   * @throws AllwriteError if the stop would harm the other machines, or another action has the lease
+   */
+  async begin(): Promise<void> {
+    const { lease, status } = this.#options
+    const { machines = [], state } = status()
+    if (machines.length < 2 || state === 'stopping') return
+    using stack = new DisposableStack()
+    const held = stack.use(await lease.hold(action).catch(suggestForce))
+    refuseUnlessForced('stop this machine', whyStopHarms(await held.observe().catch(suggestForce)))
+    stack.move()
   }
 
   /**

@@ -4,6 +4,7 @@
  * @module
  */
 import { voterCountFor } from '../../etcd/membership-plan.ts'
+import { whyNotStop } from '../model/copies.ts'
 import { isReady } from '../model/health.ts'
 import { inRegionOfEtcd, missingQuorum } from '../model/quorum.ts'
 import type { ClusterStatus, NodeStatus } from '../model/status.ts'
@@ -11,7 +12,7 @@ import { wouldServe } from '../model/node-report.ts'
 
 export type MachineView = Pick<
   ClusterStatus,
-  'state' | 'disruptions' | 'isAboutToStop' | 'isWaitingToStop' | 'machines' | 'nodes' | 'region'
+  'state' | 'disruptions' | 'isAboutToStop' | 'isWaitingToStop' | 'machines' | 'nodes' | 'region' | 'regions'
 > & {
   /** The machine that reports the status. */
   readonly machine: string
@@ -37,8 +38,23 @@ const hasRunningMember = ({ machine, machines = [] }: MachineView): boolean =>
 export const canSpareNode = ({ own, others }: View, node: string, candidates: readonly string[]): boolean =>
   [own, ...staying(others)].flatMap(servingNodesOf).some(({ id }) => id !== node && candidates.includes(id))
 
+/** Returns why a stop would harm the machines that keep running. A cluster that serves nowhere else may stop. */
+export function whyStopHarms({ own, others }: View): string | undefined {
+  const remaining = staying(others)
+  const isLeaving = (id: string): boolean => id !== own.machine && !remaining.some(({ machine }) => machine === id)
+  const machines = (own.machines ?? []).map((one) => (isLeaving(one.id) ? { ...one, stopping: true as const } : one))
+  const near = remaining.filter(({ region }) => region === own.region)
+  const hasDrainedNode = ({ machine, nodes }: MachineView): boolean =>
+    nodes.some((node) => node.machine === machine && node.draining && wouldServe(node.state))
+  const isLast = servingNodesOf(own).length > 0 && near.flatMap(servingNodesOf).length === 0
+  return (
+    whyNotStop({ ...own, machines }, own.machine) ??
+    (isLast && near.some(hasDrainedNode) ? 'the nodes of the other machines are drained' : undefined)
+  )
+}
+
 /**
- * Returns why the cluster needs the machine that has the view. Unlike `whyNotStop`, it also objects if all others are about to
+ * Returns why the cluster needs the machine that has the view. Unlike {@link whyStopHarms}, it also objects if all others are about to
  * stop, or if the quorum seems to be lost already.
  */
 export function whyMachineIsNeeded({ own, others }: View): string | undefined {

@@ -22,7 +22,9 @@ export const createCommandRouter = (
   return {
     ...own,
     killNode: (id, onProgress) => at(id, 'kill', onProgress, () => own.killNode(id, onProgress)),
-    stopNode: (id, onProgress) => at(id, 'stop_node', onProgress, () => own.stopNode(id, onProgress)),
+    stopNode: (id, onProgress, isChecked = false) =>
+      machines.ownerOf(id)?.sendRequest({ command: 'stop_node', node: `n${id}`, isChecked }, onProgress) ??
+      own.stopNode(id, onProgress, isChecked),
     startNode: (id, onProgress) => at(id, 'start', onProgress, () => own.startNode(id, onProgress)),
     removeNode: (id, onProgress) => at(id, 'remove', onProgress, () => own.removeNode(id, onProgress)),
     drainNode: (id, onProgress) => at(id, 'drain', onProgress, () => own.drainNode(id, onProgress)),
@@ -46,6 +48,10 @@ export const createCommandRouter = (
       for (const other of machines.others) {
         const there = ids?.filter((id) => machines.ownerOf(id) === other).map((id) => `n${id}`)
         if (there?.length === 0) continue
+        if (there === undefined && !other.isLive) {
+          onProgress(`${machineName(other.entry.machine)} is not responding and was skipped`)
+          continue
+        }
         const request = {
           command: 'restart',
           lease: held.id,

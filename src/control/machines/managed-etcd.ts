@@ -29,6 +29,7 @@ import {
   fetchMemberStatus,
 } from '../../etcd/index.ts'
 import type { EtcdMember, LocalEtcdMember } from '../../etcd/index.ts'
+import type { Member } from '../../journal/etcd/member.ts'
 import { formatEtcdAddress, type EtcdAddress } from '../../journal/etcd/address.ts'
 import type { ProgressCallback } from '../control-socket/server.ts'
 import type { DisruptionLease } from '../disruption/lease.ts'
@@ -176,14 +177,23 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     await own.join(addressOf(others).members, signal)
   }
 
+  const connections = new Map<string, Member>()
+  const polledAddressOf = (entries: readonly MachineEntry[]) => ({ ...addressOf(entries), connections })
+  const disconnect = (): void => {
+    for (const connection of connections.values()) connection.disconnect()
+    connections.clear()
+  }
+  closing.signal.addEventListener('abort', disconnect)
+
   /** Returns the machines whose members respond and know a leader, and records which of them is the leader. */
   const probe = async (): Promise<readonly MachineEntry[]> => {
     using limit = silenceLimit(silentMsMax, closing.signal)
     const probes = machines().map(async (entry) => {
-      const status = await fetchMemberStatus(addressOf([entry]), limit.signal).catch(() => undefined)
+      const status = await fetchMemberStatus(polledAddressOf([entry]), limit.signal).catch(() => undefined)
       return status === undefined || status.leader === 0n ? [] : [{ entry, isLeader: status.leader === status.id }]
     })
     const found = (await Promise.all(probes)).flat()
+    if (connections.size > found.length) disconnect()
     leaderMachine = found.find(({ isLeader }) => isLeader)?.entry.machine
     return found.map(({ entry }) => entry)
   }
@@ -192,7 +202,7 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
   const poll = async (): Promise<{ address: EtcdAddress; members: readonly EtcdMember[] } | undefined> => {
     const reachable = await probe()
     // A hung member is left out: it would use up the time limit of every request.
-    const address = addressOf(reachable)
+    const address = polledAddressOf(reachable)
     using limit = silenceLimit(answerMsMax, closing.signal)
     const list = await listMembers(address, limit.signal).catch(() => undefined)
     closing.signal.throwIfAborted()

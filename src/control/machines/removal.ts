@@ -43,6 +43,7 @@ export const removeMachine = async (options: RemovalOptions): Promise<void> => {
   if (other === undefined) {
     throw new AllwriteError('configuration', `there is no other machine ${name}`, {
       detail: `Other machines: ${others.map(({ entry }) => machineName(entry.machine)).join(', ') || 'none'}.`,
+      hint: 'To remove this machine, stop it, and run the command on another one.',
     })
   }
   // A machine that has just stopped counts as live until its reports are overdue.

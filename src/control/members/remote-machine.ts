@@ -12,7 +12,7 @@ import type { ControlResponse, ControlRequest, ControlSuccess, ProgressCallback 
 import { jsonLine, readJsonLines } from '../ipc/json-lines.ts'
 import { handoverStateOf } from '../ipc/messages.ts'
 import { suspectMs } from '../../liveness/failure-detector.ts'
-import { goneMsMin, hungMsMax, silentMsMax, unreachableMsMax } from '../../liveness/silence.ts'
+import { goneMsMin, heartbeatMs, hungMsMax, silentMsMax, unreachableMsMax } from '../../liveness/silence.ts'
 import { wouldServe, type MachineDetails, type MachineReport, type NodeReport } from '../model/node-report.ts'
 import { historyOf } from '../model/epochs.ts'
 import type { MachineStatus, NodeState, NodeStatus } from '../model/status.ts'
@@ -163,9 +163,15 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
   open()
   const request: RemoteMachine['request'] = async (sent, onProgress) => {
     const peer = `${name} at ${entry.host}:${entry.port}`
-    const result = await sendControlRequest(socketPath, sent, onProgress, peer)
+    // The link accepts the connection even if the machine is down, and then closes it.
+    const wasSilent = silence.ms >= silentMsMax || last?.report.isStopping === true
+    const result = await sendControlRequest(socketPath, sent, onProgress, peer).catch((thrown: unknown) => {
+      if (!wasSilent || silence.ms < heartbeatMs) throw thrown
+    })
     if (result !== undefined) return result
-    throw new AllwriteError('unavailable', `${peer} is not responding`)
+    throw new AllwriteError('unavailable', `${peer} is not responding`, {
+      hint: `Start that machine. If it is lost, run "allwrite remove ${name} --for-good".`,
+    })
   }
 
   return {

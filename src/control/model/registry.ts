@@ -127,3 +127,10 @@ export interface SwapResult {
   /** The holder's registry after the request. */
   readonly registry: Registry
 }
+
+/** Returns the nodes of the other machines, in ascending order. @param self undefined in a cluster on one machine */
+export const nodesElsewhere = ({ members, machines }: Registry, self: number | undefined): readonly number[] =>
+  members
+    .filter(({ machine }) => self !== undefined && machine !== self && machines.some((one) => one.machine === machine))
+    .map(({ node }) => node)
+    .toSorted((one, other) => one - other)

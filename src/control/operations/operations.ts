@@ -1,6 +1,6 @@
 /**
  * Operations on the nodes of a running cluster. Add, remove and restart run one at a time. Remove, restart and drain
- * hold the disruption lease. Start, stop and kill can run at any time.
+ * hold the disruption lease. So does the check of a stop, unless it is forced. Start and kill can run at any time.
  *
  * The steps are ordered so that the next `up` can recover from a crash between any two:
  * - add: the number and the membership are saved before the node's directory is created. After a later crash, `up`
@@ -20,7 +20,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import { checkDataDir, locateBinaries } from '../../postgres/index.ts'
 import { pathsOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
-import { BusyError, RefusedError, type DisruptionLease, type HeldLease } from '../disruption/lease.ts'
+import { BusyError, RefusedError, suggestForce, type DisruptionLease, type HeldLease } from '../disruption/lease.ts'
 import { canSpareNode } from '../disruption/view.ts'
 import type { ControlTarget, ProgressCallback } from '../control-socket/server.ts'
 import { fence } from '../machines/fence.ts'
@@ -69,7 +69,7 @@ export interface Operations {
   undrain(id: number): void
   /** Starts a node and resolves when it is ready. Resolves immediately if it is already running. */
   start(id: number, onProgress: ProgressCallback): Promise<void>
-  stop(id: number, onProgress: ProgressCallback): Promise<void>
+  readonly stop: ControlTarget['stopNode']
   /** Sends SIGKILL to the node's agent and server. */
   kill(id: number, onProgress: ProgressCallback): Promise<void>
 }
@@ -103,6 +103,17 @@ export function createOperations(options: OperationsOptions): Operations {
   }
 
   const all = (): readonly NodeReport[] => [...slots.values(), ...machines.nodes]
+  /** @throws AllwriteError configuration if the node is not a member */
+  const slotOf = (id: number): NodeSlot => {
+    const slot = slots.get(id)
+    if (slot) return slot
+    const names = all()
+      .toSorted((one, other) => one.id - other.id)
+      .map(({ name }) => name)
+    throw new AllwriteError('configuration', `there is no node n${id}`, {
+      detail: `The cluster has ${names.join(', ') || 'no nodes'}.`,
+    })
+  }
   /** Returns the nodes that can take over the sessions of this machine's nodes. */
   const inRegion = (): readonly NodeReport[] =>
     all().filter(({ id }) => machines.regions.regionOfNode(id) === machines.regions.own)
@@ -157,8 +168,9 @@ export function createOperations(options: OperationsOptions): Operations {
   const end = async (id: number): Promise<string | undefined> => {
     await fence(options.journalSocket, id)
     const kept = cluster.removeMember(id)
-    await unregister(id)
+    // A change of the registry rewrites the configuration of every slot, which would create the directory again.
     slots.delete(id)
+    await unregister(id)
     membersChanged()
     const sockets = socketsIn(options.runtimeDir).node(id)
     for (const directory of [sockets, `${sockets}p`]) {
@@ -202,7 +214,7 @@ export function createOperations(options: OperationsOptions): Operations {
   }
 
   const remove = async (id: number, onProgress: ProgressCallback): Promise<void> => {
-    const slot = slotOf(slots, id)
+    const slot = slotOf(id)
     const others = machines.regions.own === machines.regions.primary ? inRegion() : all()
     using held = await lease.hold(`the removal of ${slot.name}`)
     if (!(await canSpare(held, slot, others))) {
@@ -234,10 +246,10 @@ export function createOperations(options: OperationsOptions): Operations {
     await checkUserConfigFiles(cluster.dir)
     await checkSettings(cluster.dir, pgBin ?? programs)
     const chosen = new Set(ids ?? slots.keys())
-    for (const id of chosen) slotOf(slots, id)
+    for (const id of chosen) slotOf(id)
     for (const id of chosen) {
       requireUp()
-      const slot = slotOf(slots, id)
+      const slot = slotOf(id)
       if (ids === undefined && !slot.child.wanted) {
         onProgress(`${slot.name} is down and was skipped`)
         continue
@@ -269,7 +281,7 @@ export function createOperations(options: OperationsOptions): Operations {
 
   const drain = async (id: number, onProgress: ProgressCallback): Promise<void> => {
     requireUp()
-    const slot = slotOf(slots, id)
+    const slot = slotOf(id)
     await beginDrain(slot)
     onProgress(`${slot.name}: closing sessions as their transactions end`)
     const until = performance.now() + drainMs
@@ -282,7 +294,7 @@ export function createOperations(options: OperationsOptions): Operations {
 
   const start = async (id: number, onProgress: ProgressCallback): Promise<void> => {
     requireUp()
-    const slot = slotOf(slots, id)
+    const slot = slotOf(id)
     if (slot.child.wanted) return onProgress(`${slot.name} is already running: ${formatNodeState(slot)}`)
     const begun = performance.now()
     await withProgress(slot, onProgress, () => slot.start())
@@ -290,20 +302,36 @@ export function createOperations(options: OperationsOptions): Operations {
   }
 
   const takeDown = async (id: number, onProgress: ProgressCallback, how: 'stopped' | 'killed'): Promise<void> => {
-    const slot = slotOf(slots, id)
+    const slot = slotOf(id)
     const ran = slot.child.wanted
     if (ran && how === 'stopped') onProgress(`${slot.name}: closing sessions as their transactions end`)
     await (how === 'stopped' ? slot.stop(options.stopWithinMs, drainMs, true) : slot.kill(true))
     onProgress(`${slot.name} ${ran ? `is ${how}` : 'was down'}, and stays down until "allwrite start ${slot.name}"`)
   }
 
+  /** The lease is not needed once the stop has begun, because the status shows that. */
+  const stop: Operations['stop'] = async (id, onProgress, isChecked = false) => {
+    const slot = slotOf(id)
+    if (!isChecked || !slot.child.wanted || !isUp()) return takeDown(id, onProgress, 'stopped')
+    using held = await lease.hold(`the stop of ${slot.name}`).catch(suggestForce)
+    const others = inRegion().length > slots.size ? inRegion() : all()
+    const isLast = slot.state === 'serving' && !(await canSpare(held, slot, others).catch(suggestForce))
+    if (isLast && others.length > slots.size) {
+      throw new RefusedError('configuration', `cannot stop ${slot.name}: ${noOtherNode(others)}`, {
+        hint: 'Start or undrain another node first. To proceed anyway, add --force.',
+      })
+    }
+    if (isLast) onProgress(`warning: ${noOtherNode(others)}`)
+    return takeDown(id, onProgress, 'stopped')
+  }
+
   return {
     drain,
     start,
     canRestart: (id) => !lease.seemsHeld && (isAlone() || isAnotherNodeServing(inRegion(), id)),
-    stop: (id, onProgress) => takeDown(id, onProgress, 'stopped'),
+    stop,
     kill: (id, onProgress) => takeDown(id, onProgress, 'killed'),
-    undrain: (id) => slotOf(slots, id).setDraining(false),
+    undrain: (id) => slotOf(id).setDraining(false),
     get isBusy() {
       return running !== undefined
     },
@@ -318,12 +346,3 @@ export function createOperations(options: OperationsOptions): Operations {
 }
 
 const secondsSince = (begun: number): string => ((performance.now() - begun) / 1000).toFixed(1)
-
-/** @throws AllwriteError configuration if the node is not a member */
-export function slotOf(slots: ReadonlyMap<number, NodeSlot>, id: number): NodeSlot {
-  const slot = slots.get(id)
-  if (slot) return slot
-  throw new AllwriteError('configuration', `there is no node n${id}`, {
-    detail: `The cluster has ${[...slots.values()].map(({ name }) => name).join(', ')}.`,
-  })
-}

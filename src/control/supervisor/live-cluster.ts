@@ -139,6 +139,7 @@ class ClusterServices {
       ...this.#nodeCommands(),
       status: () => this.#reports.status(),
       report: () => this.#reports.machineReport(),
+      beginStop: () => disruptions.stop.begin(),
       waitToStop: (onProgress, gone) =>
         disruptions.stop.wait((text) => {
           report({ event: 'progress', text })
@@ -194,7 +195,8 @@ class ClusterServices {
     })
     return {
       killNode: (id, onProgress) => operations.kill(id, onProgress),
-      stopNode: (id, onProgress) => namingEnded(moveHost(), [id], onProgress, () => operations.stop(id, onProgress)),
+      stopNode: (id, onProgress, isChecked) =>
+        namingEnded(moveHost(), [id], onProgress, () => operations.stop(id, onProgress, isChecked)),
       startNode: (id, onProgress) => operations.start(id, onProgress),
       addNodes: (count, onProgress) => operations.add(count, onProgress),
       removeNode: (id, onProgress) =>

@@ -20,6 +20,7 @@
  *
  * @module
  */
+import { nodesElsewhere } from '../model/registry.ts'
 import { existsSync } from 'node:fs'
 import { AllwriteError } from '../../core/errors.ts'
 import {
@@ -284,7 +285,8 @@ async function startLocked(
         for (const listener of listeners) listener(event)
       },
       pgBin,
-      elsewhere: () => machines.nodes.map((node) => node.id),
+      // An adopted agent's configuration is compared before this supervisor follows the other machines.
+      elsewhere: () => nodesElsewhere(machines.registry.now(), cluster.file.machine),
       regions: machines.regions,
       clusterVersion: () => machines.version.current,
       isCutOff: () => (journalWatch.isAway && machines.others.length > 0) || machines.regions.isRpoBlocked,

@@ -15,7 +15,7 @@ import { stopUnattended, notRunningError } from '../../processes/unattended.ts'
 import { dataOption, examples, nodeArgument } from '../option.ts'
 import { printProgress } from '../../terminal.ts'
 import { readLaterGeneration } from '../../data-dir/lineage-file.ts'
-import { refuseUnlessForced, whyLastCopy, whyNotStop } from '../../model/copies.ts'
+import { refuseUnlessForced, whyNotStop } from '../../model/copies.ts'
 import { readRegistry } from '../../data-dir/registry-file.ts'
 
 /** The sum of the supervisor's shutdown timeouts plus a margin for its final steps, in ms. */
@@ -29,7 +29,7 @@ export function addStop(program: Command): void {
     .argument('[node]', nodeArgument)
     .option(
       '--force',
-      'stop even if that takes the quorum or the last complete copy of the data from the other machines',
+      'stop even during another operation, or if the other machines lose the quorum, their last serving node or the last complete copy of the data',
     )
     .option('--wait', 'first wait until the other machines have a quorum and a serving node without this one')
     .addOption(dataOption())
@@ -39,9 +39,10 @@ export function addStop(program: Command): void {
       const { force, wait } = fieldsOf(options)
       if (wait === true && (node !== undefined || force === true))
         throw new AllwriteError('configuration', 'cannot use --wait with a node or with --force')
-      if (force !== true && wait !== true) await requireDispensable(dir, node)
-      const stop = wait === true ? 'wait_and_stop' : 'stop'
-      const asked = node === undefined ? stop : { command: 'stop_node' as const, node }
+      const isChecked = force !== true && wait !== true
+      if (isChecked && node === undefined) await requireDispensable(dir)
+      const command = node !== undefined ? 'stop_node' : wait === true ? 'wait_and_stop' : 'stop'
+      const asked = { command, isChecked, ...(node !== undefined && { node }) } as const
       const status = await requestSupervisor(dir, asked, printProgress)
       if (!status) {
         if (node !== undefined || !existsSync(dir) || !(await stopUnattended(realpathSync(dir), printProgress)))
@@ -55,16 +56,14 @@ export function addStop(program: Command): void {
     })
 }
 
-async function requireDispensable(dir: string, node: string | undefined): Promise<void> {
+/** A supervisor that is starting has no lease yet, so its status decides. */
+async function requireDispensable(dir: string): Promise<void> {
   const status = await requestSupervisor(dir, 'status').catch((thrown: unknown) => {
     // A machine that waits for its peers has no status, and nothing depends on it.
     if (readRegistry(dir) !== undefined && readLaterGeneration(dir) === undefined) throw thrown
   })
   if (status?.machine === undefined || status.state === 'stopping') return
-  if (node === undefined) return refuseUnlessForced('stop this machine', whyNotStop(status, status.machine))
-  const [last, another] = status.nodes.filter(({ state }) => state === 'serving')
-  if (last?.id === node && last.machine !== undefined && another === undefined)
-    refuseUnlessForced(`stop ${node}`, whyLastCopy(status.machines ?? [], last.machine))
+  refuseUnlessForced('stop this machine', whyNotStop(status, status.machine))
 }
 
 async function ended(pid: number): Promise<void> {

@@ -285,7 +285,7 @@ REVOKE ALL ON FUNCTION allwrite.journal(text, text, jsonb, text[], text, text[],
 -- Writes the transaction's statements before the capture message. "at" is the WAL position after the command, so rows
 -- written before it are decoded with a smaller LSN. Each part holds one megabyte plus its last statement.
 CREATE OR REPLACE FUNCTION allwrite.write_statements() RETURNS void
-LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
   INSERT INTO allwrite.statements (xid, part, entries)
   SELECT s.xid, s.part, json_agg(json_build_object('at', s.at - '0/0', 'statement', s.statement, 'role', s.role, 'settings', s.settings, 'tables', s.tables,
                                                    'kind', s.kind, 'objects', s.objects, 'facts', s.facts || jsonb_build_object('sessionUser', s.session_name))

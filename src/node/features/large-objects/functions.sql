@@ -21,7 +21,7 @@ END $$;
 -- draw the same one at the same time, certification aborts one of the transactions. The range leaves out the OIDs that
 -- dumps usually contain, and those that do not fit in a signed integer.
 CREATE OR REPLACE FUNCTION allwrite.before_lo_create(wanted oid) RETURNS oid
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 DECLARE drawn bigint;
 BEGIN
   PERFORM allwrite.begin_large_object_change();

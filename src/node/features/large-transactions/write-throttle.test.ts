@@ -8,7 +8,9 @@ const writerPid = 70
 const marksPid = 71
 
 /** Creates a throttle on a fake server whose stream delivers a marker only when the test allows it. */
-const bench = (options: { readonly locked?: boolean; readonly unanswered?: boolean } = {}) => {
+const bench = (
+  options: { readonly locked?: boolean; readonly unanswered?: boolean; readonly unseen?: number } = {},
+) => {
   const signals: string[] = []
   const marks: PromiseWithResolvers<void>[] = []
   const errors: unknown[] = []
@@ -27,9 +29,9 @@ const bench = (options: { readonly locked?: boolean; readonly unanswered?: boole
       options.unanswered === true
         ? Promise.withResolvers<number>().promise
         : Promise.resolve(xid === transaction.xid ? writerPid : undefined),
-    suspects: () => [writerPid],
+    suspects: () => [writerPid, options.unseen ?? []].flat(),
     signal: (pid, name) => void signals.push(`${name} ${pid}`),
-    isRunning: (pid) => pid === writerPid,
+    isRunning: (pid) => pid !== marksPid,
     pause: (ms) => void runs.push(ms),
     now: () => performance.now(),
     onError: (error) => void errors.push(error),
@@ -88,6 +90,16 @@ test('a long-running writer is paused before the server has identified the trans
   await seen(stop)
   brake.close()
   assert.equal(signals.at(-1), goOn)
+})
+
+test('a second large writer is paused while its rows are unseen behind the backlog of the first', async () => {
+  const { brake, transaction, seen, signals } = bench({ unseen: 72 })
+  brake.grown(transaction)
+  await seen('SIGSTOP 72')
+  assert.deepEqual(signals.slice(0, 2), [stop, goOn], 'only once the backlog has lasted')
+  assert.equal(signals.at(-2), stop)
+  brake.close()
+  assert.equal(signals.at(-1), 'SIGCONT 72')
 })
 
 test('a backend is not paused if decoding keeps up', async () => {

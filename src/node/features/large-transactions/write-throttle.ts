@@ -139,6 +139,8 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
   let stopped: readonly number[] = []
   /** Whether any transaction has grown since the last check. */
   let grew = false
+  /** The stream has shown all rows that were written before this time. While it reads one writer's backlog, another only seems idle. */
+  let readUpToMs = -Infinity
   let running = false
   let closed = false
 
@@ -148,7 +150,7 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
 
   const stillGrowing = (): readonly StreamedTransaction[] => {
     for (const [transaction, at] of growing)
-      if (transaction.sealed || transaction.aborted || options.now() - at > growingMs) growing.delete(transaction)
+      if (transaction.sealed || transaction.aborted || readUpToMs - at > growingMs) growing.delete(transaction)
     return [...growing.keys()]
   }
 
@@ -184,10 +186,12 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
     return false
   }
 
-  const resumeBackend = (ms: number): void => {
+  /** @param isFarBehind true if the stream has a backlog, behind which the rows of another large writer may be unseen */
+  const resumeBackend = (ms: number, isFarBehind = false): void => {
     resume()
     options.pause(ms)
-    stop(writers())
+    const unseen = isFarBehind ? options.suspects().filter((pid) => options.isRunning(pid)) : []
+    stop([...new Set([...writers(), ...unseen])])
   }
 
   /** Limits the writers to the rate of decoding, until they write more slowly than that. */
@@ -198,7 +202,9 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
       for (let idle = 0; idle < idleTicks && stopped.length > 0 && !closed;) {
         grew = false
         const [mark, markedMs] = [marks.make(), options.now()]
-        while (!closed && !(await passes(mark, marks))) resumeBackend(Math.min(unlockMs, runMs))
+        while (!closed && !(await passes(mark, marks)))
+          resumeBackend(Math.min(unlockMs, runMs), options.now() - markedMs >= stoppedMsMax)
+        readUpToMs = markedMs
         idle = grew || runMs < runMsMax ? 0 : idle + 1
         const factor = grew ? Math.min(2, catchUpMsMax / (options.now() - markedMs)) : 2
         runMs = Math.min(runMsMax, Math.max(runMsMin, runMs * factor))
@@ -225,10 +231,13 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
   }
 
   const run = async (): Promise<void> => {
+    readUpToMs = options.now()
     const marks = await open()
     do {
       grew = false
+      const markedMs = options.now()
       if (await isBehind(marks.make())) await slowDown(marks)
+      else readUpToMs = markedMs
       // Sleep only while a transaction grows, so that the first rows of a new statement are noticed immediately.
       if (stillGrowing().length > 0) await delay(restMs)
     } while (grew && !closed)

@@ -196,7 +196,7 @@ REVOKE ALL ON FUNCTION allwrite.cluster_snapshot() FROM PUBLIC;
 -- Returns whether a transaction that this server has rolled back has committed nevertheless. While its ID is open, its
 -- record may still be applied from the journal, so the function waits. It is VOLATILE, to see that commit.
 CREATE OR REPLACE FUNCTION allwrite.is_reapplied(id bigint) RETURNS boolean
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 DECLARE is_open boolean;
 BEGIN
   FOR round IN 1 .. CASE current_setting('transaction_isolation') WHEN 'read committed' THEN 1000 ELSE 1 END LOOP
@@ -214,7 +214,7 @@ REVOKE ALL ON FUNCTION allwrite.is_reapplied(bigint) FROM PUBLIC;
 -- Returns the server's status for a transaction of this node. The outcome of another node's finished transaction is
 -- unknown here. So is that of one from before a crash or a rebuild, unless its row in transaction_commit still exists.
 CREATE OR REPLACE FUNCTION allwrite.transaction_status(id bigint) RETURNS text
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 DECLARE
   owner integer := (SELECT t.node FROM allwrite.transaction_term t WHERE t.term = id >> 32);
   here bigint := coalesce((SELECT x.xid + ((id - x.xid + 2147483648) & 4294967295) - 2147483648 FROM allwrite.term_xid x

@@ -125,7 +125,7 @@ END $$;
 
 -- The count, as a fact for catalog/resolve.ts.
 CREATE OR REPLACE FUNCTION allwrite.command_ordinal(context text) RETURNS jsonb
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 DECLARE wanted bytea := allwrite.command_source(context);
 BEGIN
   IF wanted IS NULL THEN RETURN '{}'; END IF;

@@ -26,7 +26,7 @@
 -- To print a value of a row type, the walsender opens the type's relation, which waits for a transaction that has
 -- created or altered it. features/row-types prevents this for the transaction's own rows, with rare exceptions.
 CREATE OR REPLACE FUNCTION allwrite.await_decoding() RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 DECLARE
   written pg_lsn; sent pg_lsn; sent_before pg_lsn; walsender integer; deadline timestamptz;
 BEGIN

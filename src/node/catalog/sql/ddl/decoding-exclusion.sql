@@ -40,7 +40,7 @@ CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.quiet_command (xid xid8 PRIMARY KEY
 REVOKE ALL ON allwrite.quiet_command FROM PUBLIC;
 
 CREATE OR REPLACE FUNCTION allwrite.in_quiet_command() RETURNS boolean
-LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
   SELECT EXISTS (SELECT FROM allwrite.quiet_command q WHERE q.xid = allwrite.raw_pg_current_xact_id_if_assigned())
 $$;
 

@@ -7,7 +7,7 @@
  * (ENABLE REPLICA) sends the notification instead of storing the row. PostgreSQL delivers it when the apply transaction
  * commits.
  *
- * These functions run once per notification, so they have no SET clauses, and every name and operator is
+ * These functions run once per notification, so they set no search_path, and every name and operator is
  * schema-qualified. They use assignments instead of PERFORM, because PL/pgSQL evaluates assignments without SPI.
  */
 

@@ -1,9 +1,11 @@
 /**
  * The body of pg_notify() and of the procedure that replaces the NOTIFY statement. Like NOTIFY, a CALL returns neither
  * a row nor a row description.
+ *
+ * After a vacuum, the planner would scan the empty table, and keep that plan while the transaction fills it.
  */
 
-CREATE OR REPLACE @routine@ LANGUAGE plpgsql SECURITY DEFINER AS $$
+CREATE OR REPLACE @routine@ LANGUAGE plpgsql SECURITY DEFINER SET enable_seqscan = off SET enable_tidscan = on AS $$
 DECLARE
   told boolean;
   place pg_catalog.tid;
