@@ -54,6 +54,8 @@ import type { DiagnosticApply } from './order/executor.ts'
 import type { KeyChanges } from './order/key-changes.ts'
 import { createReaderPacing } from './coordination/reader-pacing.ts'
 import type { JournalSpace } from './order/uploads.ts'
+import { processRunnableMs } from '../postgres/proc.ts'
+import { GroupPacer } from './order/group-pacer.ts'
 import { createOrder } from './order/order.ts'
 import { findDiscontinuity } from './recovery/continuation.ts'
 import { continueXidLineage } from './recovery/lineage.ts'
@@ -436,6 +438,7 @@ function openOrder(
 
   return createOrder({
     keepResultsFrom,
+    pacer: new GroupPacer({ now: options.now, runnableMs: () => processRunnableMs(process.pid) }),
     space: options.journalSpace,
     whenOthersRead: createReaderPacing({
       peers,

@@ -45,6 +45,12 @@ export function processRunMarker(pid: number): string | undefined {
   return readText(`/proc/${pid}/schedstat`)
 }
 
+/** Returns the time for which a process's main thread has run or has waited for a CPU, in ms, or undefined if it is unavailable. */
+export function processRunnableMs(pid: number): number | undefined {
+  const [running, waiting] = processRunMarker(pid)?.split(' ') ?? []
+  return waiting === undefined ? undefined : (Number(running) + Number(waiting)) / 1e6
+}
+
 /** Returns the CPU time that a single-threaded process has used, in ms, or undefined if it is unavailable. */
 export function processCpuMs(pid: number): number | undefined {
   const nanoseconds = Number.parseInt(processRunMarker(pid) ?? '', 10)

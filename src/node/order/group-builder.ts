@@ -1,7 +1,7 @@
 /**
  * Batches ready transactions into groups and appends them to the journal. One group append is in flight at a time, and
  * transactions that become ready meanwhile form the next group. A group is formed at the end of a turn of the event loop.
- * An idle node therefore adds no delay, and a busy one builds large groups.
+ * An idle node therefore adds no delay, and a busy one builds large groups (group-pacer.ts).
  *
  * Contract
  * - An incarnation's append numbers have no gaps, because all appends (groups and chunks alike) go through `append`.
@@ -24,6 +24,7 @@ import type { Incarnation, NodeId, Position } from '../../core/ids.ts'
 import { encodeEntry, recordByteLength } from '../../core/entry.ts'
 import { keyBytes, LockMode } from '../../core/writeset.ts'
 import type { Journal } from '../../journal/contract.ts'
+import type { GroupPacer } from './group-pacer.ts'
 import type { Pending } from './pending.ts'
 
 /**
@@ -59,6 +60,7 @@ export interface GroupBuilderOptions {
   readonly incarnation: Incarnation
   readonly signal: AbortSignal
   readonly onFatal: (error: Error) => void
+  readonly pacer?: GroupPacer | undefined
   /** Runs a function at the end of this turn of the event loop. The simulation replaces it. */
   readonly afterTurn?: ((run: () => void) => void) | undefined
 }
@@ -80,12 +82,13 @@ const mayConflict = (earlier: readonly Pending[], later: readonly Pending[]): bo
 }
 
 export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder => {
-  const { journal, node, incarnation, signal, afterTurn = setImmediate } = options
+  const { journal, node, incarnation, signal, pacer, afterTurn = setImmediate } = options
   let ready: Pending[] = []
   const appended = new Map<number, readonly Pending[]>()
   let nextNumber = 0
   let inFlight = false
   let isFlushScheduled = false
+  let pause: NodeJS.Timeout | undefined
   /** The number of appends that the journal has not answered yet. */
   let unanswered = 0
   /** The lowest append number that a full journal rejected. Cleared when no appends are in flight. */
@@ -176,8 +179,17 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
    */
   const scheduleFlush = (): void => {
     if (isFlushScheduled || inFlight || ready.length === 0) return
+    const waitMs = pacer?.waitMs(ready.length) ?? 0
+    if (waitMs >= 1) return void (pause ??= setTimeout(endPause, waitMs))
+    clearTimeout(pause)
+    pause = undefined
     isFlushScheduled = true
     afterTurn(flush)
+  }
+
+  const endPause = (): void => {
+    pause = undefined
+    if (!signal.aborted) scheduleFlush()
   }
 
   const flush = (): void => {
@@ -202,8 +214,10 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
     }))
     // Register the group now, before the journal reader can deliver its entry.
     appended.set(number, group)
+    const onStored = pacer?.sent(group.length)
     done.then(
       () => {
+        onStored?.()
         inFlight = false
         scheduleFlush()
       },

@@ -50,7 +50,7 @@ export interface OrderOptions
     Pick<ExecutorOptions, 'targetOf' | 'onBusy' | 'diagnosticApply'>,
     Pick<LocalRecordsOptions, 'committed'>,
     Pick<UploadsOptions, 'space' | 'mayKeepAlive' | 'whenOthersRead'>,
-    Pick<GroupBuilderOptions, 'afterTurn'> {
+    Pick<GroupBuilderOptions, 'afterTurn' | 'pacer'> {
   readonly node: NodeId
   readonly incarnation: Incarnation
   readonly journal: Journal
@@ -172,6 +172,7 @@ export const createOrder = (options: OrderOptions): Order => {
     incarnation,
     signal,
     onFatal,
+    pacer: options.pacer,
     afterTurn: options.afterTurn,
   })
   const chunks = createChunkTracker()
