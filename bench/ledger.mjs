@@ -86,7 +86,7 @@ export const measureCosts = async ({ targets, processes }, script, clients, seco
     for (const row of rows)
       for (const field of fields) ledger.get(row)[field] += (to[field] - from[field]) / (perMs * (to.ms - from.ms))
   }
-  return { ledger, tps: result.tps }
+  return { ledger, tps: perMs * 1000 }
 }
 
 export const tableOf = (header, rows) =>

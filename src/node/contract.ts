@@ -329,3 +329,6 @@ export const clientErrorOf = (thrown: unknown): AllwriteError =>
   thrown instanceof Error && 'syscall' in thrown && thrown.syscall === 'connect'
     ? serverUnavailableError(thrown)
     : AllwriteError.from(thrown)
+
+/** How long the node tries to learn the latest position for its sessions, in ms. */
+export const latestMsMax = 10_000

@@ -3,6 +3,7 @@ import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
 import { connect, createServer, type AddressInfo, type Socket } from 'node:net'
 import { test, type TestContext } from 'node:test'
+import { connect as connectTls, createSecureContext, TLSSocket } from 'node:tls'
 import { receiveChunks, SocketWriter } from './direct-io.ts'
 
 async function socketPair(context: TestContext): Promise<[Socket, Socket]> {
@@ -15,29 +16,40 @@ async function socketPair(context: TestContext): Promise<[Socket, Socket]> {
   return [near, far]
 }
 
-test('bytes arrive complete and in order, although both sides apply back-pressure', async (context) => {
+async function tlsPair(context: TestContext): Promise<[Socket, Socket]> {
   const [near, far] = await socketPair(context)
-  const received: Buffer[] = []
-  receiveChunks(far, (chunk) => {
-    received.push(chunk)
-    if (received.length % 3 !== 0) return
-    far.pause()
-    setImmediate(() => far.resume())
+  const [psk, ciphers] = [randomBytes(32), 'TLS_AES_128_GCM_SHA256']
+  const options = { isServer: true, secureContext: createSecureContext({ ciphers }), pskCallback: () => psk }
+  const server = new TLSSocket(far, options)
+  const client = connectTls({ socket: near, ciphers, pskCallback: () => ({ psk, identity: 'test' }) })
+  await once(client, 'secureConnect')
+  return [client, server]
+}
+
+for (const [name, pairOf] of Object.entries({ TCP: socketPair, TLS: tlsPair }))
+  test(`bytes arrive complete and in order over ${name}, although both sides apply back-pressure`, async (context) => {
+    const [near, far] = await pairOf(context)
+    const received: Buffer[] = []
+    receiveChunks(far, (chunk) => {
+      received.push(chunk)
+      if (received.length % 3 !== 0) return
+      far.pause()
+      setImmediate(() => far.resume())
+    })
+    const writer = new SocketWriter(near)
+    const sent: Buffer[] = []
+    const bytes = (length: number): Buffer => (sent[sent.length] = randomBytes(length))
+    for (let round = 0; round < 3; round++) {
+      near.write(bytes(10))
+      while (writer.write(bytes(9_999)));
+      writer.writeAll([bytes(1), bytes(20_000)])
+      writer.writeAll([bytes(2), bytes(3)])
+      await once(near, 'drain')
+    }
+    near.end()
+    await once(far, 'end')
+    assert.ok(Buffer.concat(received).equals(Buffer.concat(sent)))
   })
-  const writer = new SocketWriter(near)
-  const sent: Buffer[] = []
-  const bytes = (length: number): Buffer => (sent[sent.length] = randomBytes(length))
-  for (let round = 0; round < 3; round++) {
-    near.write(bytes(10))
-    while (writer.write(bytes(9_999)));
-    writer.writeAll([bytes(1), bytes(20_000)])
-    writer.writeAll([bytes(2), bytes(3)])
-    await once(near, 'drain')
-  }
-  near.end()
-  await once(far, 'end')
-  assert.ok(Buffer.concat(received).equals(Buffer.concat(sent)))
-})
 
 test('this version of Node supports reading and writing without the stream', async (context) => {
   const [near, far] = await socketPair(context)

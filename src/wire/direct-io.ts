@@ -1,8 +1,8 @@
 /**
  * Reads and writes a socket without Node's stream machinery, which costs more than the system call for a short message.
  *
- * Both directions use members of `net.Socket` that Node does not document. If one is missing, or if the socket uses
- * TLS, they fall back to the stream methods, so the only difference is speed. The socket remains a normal stream for
+ * Both directions use members of `net.Socket` that Node does not document. If one is missing, they fall back to the
+ * stream methods, so the only difference is speed. So do the writes to a TLS socket. The socket remains a normal stream for
  * everything else: `pause`, `resume`, `end`, errors and events.
  *
  * @module
@@ -16,7 +16,7 @@ interface NativeHandle {
 }
 
 const handleOf = (socket: Socket): NativeHandle | undefined =>
-  'encrypted' in socket ? undefined : ((Reflect.get(socket, '_handle') as NativeHandle | null) ?? undefined)
+  (Reflect.get(socket, '_handle') as NativeHandle | null) ?? undefined
 
 /** The properties that hold a socket's `onread` option. Node accepts that option only for a socket that it has not created yet. */
 const [bufferKey, callbackKey] = ['kBuffer', 'kBufferCb'].map((name) =>
@@ -26,7 +26,8 @@ const [bufferKey, callbackKey] = ['kBuffer', 'kBufferCb'].map((name) =>
 /** All sockets read into this buffer. Without it, Node allocates and shrinks 64 KiB for every read. */
 const readBuffer = Buffer.allocUnsafeSlow(64 * 1024)
 
-/** Like `socket.on('data', take)`. The receiver owns each chunk. Once it is called, no other 'data' listener receives anything. */
+/** Like `socket.on('data', take)`. The receiver owns each chunk. Once it is called, no other 'data' listener receives anything.
+ * If the receiver pauses a TLS socket, the records that were read with this chunk still follow. */
 export function receiveChunks(socket: Socket, take: (chunk: Buffer) => void): void {
   const onRead = (length: number): boolean => {
     const chunk = Buffer.allocUnsafe(length)
@@ -60,7 +61,7 @@ export class SocketWriter {
 
   constructor(socket: Socket) {
     this.#socket = socket
-    this.#fd = socket.connecting ? -1 : (handleOf(socket)?.fd ?? -1)
+    this.#fd = socket.connecting || 'encrypted' in socket ? -1 : (handleOf(socket)?.fd ?? -1)
   }
 
   /** Like `socket.write(bytes)`. */

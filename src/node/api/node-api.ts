@@ -10,7 +10,8 @@ import { timeLimit } from '../../journal/cancel.ts'
 import type { Journal } from '../../journal/contract.ts'
 import type { NodeLog } from '../status.ts'
 import type { Order } from '../order/order.ts'
-import { createTailReader, type ReadTail } from '../order/tail-reader.ts'
+import { latestMsMax } from '../contract.ts'
+import { createTailReader } from '../order/tail-reader.ts'
 import { processActivity } from '../../postgres/index.ts'
 import { createPositionWait } from './position-wait.ts'
 import type { RequiredPosition } from './required-position.ts'
@@ -48,8 +49,8 @@ type DropSessions = (which: 'all' | 'direct') => void
 
 export interface SharedNodeApi extends Readonly<NodeProgress> {
   readonly serverWatch: ServerWatch
-  /** Returns a position that includes every commit that this region has acknowledged. */
-  readonly readLatest: ReadTail
+  /** See `RegionServices.readLatest`. */
+  readonly readLatest: () => Promise<Position | undefined>
   /** Drops all client sessions, because the server's data is wrong. */
   dropSessions(): void
   /** Sets the function that implements `dropSessions`. */
@@ -80,6 +81,19 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     hurriedMs = nowMs
     // The answer is not needed. If the journal is unreachable, the caller's own wait times out.
     readTail(closing).catch(() => undefined)
+  }
+  const waitBrieflyFor = createPositionWait(order, undefined, hurry)
+  const readLatest = async (): Promise<Position | undefined> => {
+    using limit = timeLimit(closing, latestMsMax)
+    try {
+      const inRegion = options.topology().isPrimary ? undefined : await options.acknowledgedInRegion()
+      const latest = inRegion ?? (await readTail(limit.signal))
+      await waitBrieflyFor(latest, limit.signal)
+      return latest
+    } catch (thrown) {
+      if (closing.aborted || !limit.signal.aborted) throw thrown
+      return undefined
+    }
   }
   const pauseWatch = createPauseWatch({
     now: () => performance.now(),
@@ -116,10 +130,9 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     committing: () => order.committing,
     visible: () => position(numbers.get('visible')),
     whenApplied: (position, signal) => order.whenApplied(position, signal),
-    waitBrieflyFor: createPositionWait(order, undefined, hurry),
+    waitBrieflyFor,
     catchUp,
-    readLatest: async (signal) =>
-      (options.topology().isPrimary ? undefined : await options.acknowledgedInRegion()) ?? readTail(signal),
+    readLatest,
     get paused() {
       return pauseWatch.paused || serverWatch.silentMs >= silentMsMax
     },

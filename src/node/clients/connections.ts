@@ -132,14 +132,13 @@ export class Connections {
   }
 
   #regionServices({ database, user, pooled }: SessionRequest, { hasClaimed }: HandoverMember) {
-    const { nodeApi, required } = this.#running
+    const { required } = this.#running
     // A pool's own commits do not wait, because it makes them while it is leaving a failed write node.
     let hasClient = pooled === undefined && user !== proxyRole
     // If the assignments cannot be read, the server is gone. The commit is durable nevertheless.
     const requireOnWriteNode = async (position: Position): Promise<void> =>
       required.require(position, await this.#writeNodes.recent(database).catch(() => []))
     return {
-      readLatest: nodeApi.readLatest,
       servesUnclaimed: () => void (hasClient = true),
       afterCommit: (position: Position): Promise<void> | undefined => {
         if (hasClaimed()) return undefined

@@ -37,6 +37,7 @@ import type { ProcedureServices } from '../session/procedures/services.ts'
 import type {
   PoolServices,
   RegionCalls,
+  RegionServices,
   Session,
   SessionOptions,
   UpcallRelay,
@@ -102,6 +103,7 @@ export interface OpenedSession {
 export interface NodeService
   extends
     Pick<NodeApi, 'whenApplied' | 'waitBrieflyFor' | 'catchUp'>,
+    Pick<RegionServices, 'readLatest'>,
     Pick<SessionHost, 'databaseResult'>,
     Pick<SessionOptions, 'committed'>,
     Pick<ReplicationOptions, 'pluginOf' | 'admitSlot'> {

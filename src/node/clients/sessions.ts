@@ -138,6 +138,7 @@ const delegationsOf = (options: SessionsOptions, connections: Connections) => {
     whenApplied: nodeApi.whenApplied,
     waitBrieflyFor: nodeApi.waitBrieflyFor,
     catchUp: nodeApi.catchUp,
+    readLatest: nodeApi.readLatest,
     health: () => ({
       paused: nodeApi.paused,
       isSecondary: nodeApi.isSecondary,

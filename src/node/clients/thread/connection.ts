@@ -90,7 +90,7 @@ const regionServicesOf = (
   service: Remote<SessionService>,
 ): SessionOptions['region'] => ({
   required: view.required,
-  readLatest: (signal) => service.call('readLatest', signal),
+  readLatest: view.readLatest,
   admitSerializableRead: (early) => service.call('admitSerializableRead', early),
   servesUnclaimed: () => service.notify('servesUnclaimed'),
 })

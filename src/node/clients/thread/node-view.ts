@@ -31,6 +31,8 @@ export class NodeView implements NodeProgress {
   #report: Report | undefined
   /** The latest wait. Sessions that are about to commit usually wait for the same position. */
   #wait: { readonly position: Position; readonly applied: Promise<void> } | undefined
+  /** The call that will be sent at the end of this turn of the event loop. */
+  #latest: Promise<Position | undefined> | undefined
 
   constructor(node: Remote<NodeService>, numbers: NodeNumbers, now = (): number => performance.now()) {
     this.#node = node
@@ -61,6 +63,15 @@ export class NodeView implements NodeProgress {
 
   readonly waitBrieflyFor = (position: Position, signal: AbortSignal): Promise<boolean> =>
     this.#node.call('waitBrieflyFor', position, signal)
+
+  /** All sessions that ask in one turn of the event loop share a call. It is sent after the last of them has asked. */
+  readonly readLatest = (): Promise<Position | undefined> =>
+    (this.#latest ??= new Promise((resolve) => {
+      setImmediate(() => {
+        this.#latest = undefined
+        resolve(this.#node.call('readLatest'))
+      })
+    }))
 
   readonly catchUp = (signal: AbortSignal): Promise<void> => this.#node.call('catchUp', signal)
 

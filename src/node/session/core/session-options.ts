@@ -88,8 +88,6 @@ export interface PoolServices {
 
 /** The calls with which a session and the other nodes of its region see each other's commits (api/required-position.ts). */
 export interface RegionCalls {
-  /** Returns a position that includes every commit that the region has acknowledged. */
-  readLatest(signal: AbortSignal): Promise<Position>
   /** Reports that a pool runs its clients' requests on the connection without a final claim. */
   servesUnclaimed(): void
   /** Resolves to false if a SERIALIZABLE transaction that has only read must fail (order/serializable-reads.ts). */
@@ -97,6 +95,11 @@ export interface RegionCalls {
 }
 
 export interface RegionServices extends RegionCalls {
+  /**
+   * Returns a position that includes every commit that the region has acknowledged, after a brief wait for the node to apply it. Returns
+   * undefined if the journal does not respond within `latestMsMax`.
+   */
+  readonly readLatest: () => Promise<Position | undefined>
   /** Returns the position that a session with a claim must see, or undefined if it must call `readLatest`. */
   required(): Position | undefined
 }

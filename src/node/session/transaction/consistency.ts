@@ -32,12 +32,12 @@ import { position, type Position } from '../../../core/ids.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { declinedStates, PlacementFlag, type Placement } from '../../../wire/pgwire/placement.ts'
 import type { SessionInit, RegionServices } from '../core/session-options.ts'
-import { unserializableReadError } from '../../contract.ts'
+import { latestMsMax, unserializableReadError } from '../../contract.ts'
 import type { Transaction } from '../core/state.ts'
 import { onlyStatementOf } from './batch.ts'
 
 /** How long a statement waits for its node to reach the end of the journal, ms. */
-const catchUpMsMax = 10_000
+const catchUpMsMax = latestMsMax
 /** The same for a position that a pool requires, and after a pause. The client has not asked for this wait, so it outlasts the apply of most DDL. */
 const requiredPositionMsMax = 60_000
 /** How long a session of the reader endpoint waits for an unreachable journal before it reads what its node has, in ms. */
@@ -46,6 +46,8 @@ const readerTailMsMax = 3_000
 const snapshotCheckMs = 100
 /** Longer messages are not examined for statements that need no wait, because they would be parsed twice. */
 const exemptBytesMax = 256
+
+type TimeoutError = (waitedMs: number) => AllwriteError
 
 export class Consistency {
   readonly #core: Core
@@ -219,13 +221,24 @@ export class Consistency {
     const core = this.#core
     const { region, binding, nodeApi } = core.options
     if (region === undefined || nodeApi.isCutOff || (first !== undefined && isExempt(core, first))) return
-    const read = async (signal: AbortSignal): Promise<void> => this.atLeast(await region.readLatest(signal))
     if (first !== undefined && core.state === 'explicit' && core.work.hasQueried) {
-      if ((await this.#wait(snapshotCheckMs, read, () => undefined)) || core.request.failure || core.aborting) return
+      if ((await this.#readLatest(region, snapshotCheckMs)) || core.request.failure || core.aborting) return
       if ((await readsNothingNew(core, first)) || core.request.failure) return
     }
-    if (binding === 'reader') await this.#wait(readerTailMsMax, read, () => undefined)
-    else await this.#wait(catchUpMsMax, read, noJournalError)
+    if (binding === 'reader') await this.#readLatest(region, readerTailMsMax)
+    else await this.#readLatest(region, catchUpMsMax, noJournalError)
+  }
+
+  /** Like {@link #wait}, but without a signal, because it runs before every statement and other sessions share the call. */
+  async #readLatest(region: RegionServices, msMax: number, timeoutError?: TimeoutError): Promise<boolean> {
+    const result = Promise.withResolvers<Position | undefined>()
+    using _ = this.#limit(msMax, timeoutError, () => result.resolve(undefined))
+    // The call's own time limit is no shorter than ours.
+    region.readLatest().then((latest) => latest !== undefined && result.resolve(latest), result.reject)
+    const latest = await result.promise
+    this.#core.assertAlive()
+    if (latest !== undefined) this.atLeast(latest)
+    return latest !== undefined
   }
 
   async #waitFor(wanted: Position, first: ClientFrame | undefined): Promise<void> {
@@ -244,27 +257,35 @@ export class Consistency {
   async #wait(
     msMax: number,
     wait: (signal: AbortSignal) => Promise<unknown>,
-    timeoutError: (waitedMs: number) => AllwriteError | undefined = behindError,
+    timeoutError: TimeoutError = behindError,
   ): Promise<boolean> {
-    const core = this.#core
     const giveUp = new AbortController()
-    const stop = (why: AllwriteError | undefined): void => {
-      core.request.failure ??= why
-      giveUp.abort()
-    }
-    const timer = setTimeout(() => stop(timeoutError(msMax)), msMax)
-    core.request.onCancel = () => stop(cancelledError())
-    core.request.waitsFor = 'CatchUp'
+    using _ = this.#limit(msMax, timeoutError, () => giveUp.abort())
     try {
       await wait(giveUp.signal)
     } catch (thrown) {
       if (!giveUp.signal.aborted) throw thrown
-    } finally {
-      clearTimeout(timer)
-      core.request.onCancel = core.request.waitsFor = undefined
     }
-    core.assertAlive()
+    this.#core.assertAlive()
     return !giveUp.signal.aborted
+  }
+
+  /** Marks the request as waiting. After the timeout or the client's cancel, it records the failure and calls `onStop`. */
+  #limit(msMax: number, timeoutError: TimeoutError | undefined, onStop: () => void): Disposable {
+    const core = this.#core
+    const stop = (why: AllwriteError | undefined): void => {
+      core.request.failure ??= why
+      onStop()
+    }
+    const timer = setTimeout(() => stop(timeoutError?.(msMax)), msMax)
+    core.request.onCancel = () => stop(cancelledError())
+    core.request.waitsFor = 'CatchUp'
+    return {
+      [Symbol.dispose]() {
+        clearTimeout(timer)
+        core.request.onCancel = core.request.waitsFor = undefined
+      },
+    }
   }
 
   async #readLevel(): Promise<void> {
