@@ -88,6 +88,8 @@ export const buildEtcdEnvironment = (version: string, bootstrap?: Bootstrap): Re
   // Most of etcd's memory holds recent entries. Go's default of 100 would let the same amount of garbage build up
   // before collection.
   GOGC: '50',
+  // Raft and the store are serial. On a machine with many cores, more threads would only wake each other.
+  GOMAXPROCS: '2',
   // A partitioned member checks that it could win before it starts an election. Otherwise its return would force one
   // and stall the others.
   ETCD_PRE_VOTE: 'true',

@@ -5,6 +5,7 @@
  * @module
  */
 import { randomBytes as cryptoRandomBytes } from 'node:crypto'
+import { parsedTextMax } from '../../core/sql-length.ts'
 import { createClassificationCache } from './cache.ts'
 import { reachOfUnparsed } from './code/reach.ts'
 import { classifyStatement } from './classify.ts'
@@ -49,12 +50,6 @@ const blankable = new Set(['select', 'insert', 'update', 'delete', 'with', 'valu
  * Parsing takes at least 10 ms per 100 kB.
  */
 const parsedQueryMax = 64 * 1024
-/**
- * The maximum number of characters passed to the parser. It needs 0.1 s and 7 MB per million characters, and blocks the
- * agent meanwhile. A single SELECT, INSERT, UPDATE or DELETE does not need the parser, nor do values sent as parameters
- * or through COPY.
- */
-const parsedTextMax = 8 * 1024 * 1024
 
 /** SQL strings up to this length are checked for one-word statements. */
 const wordMax = 24
@@ -99,7 +94,7 @@ export function createStatementClassifier(options: ClassifierOptions): Statement
     if (kept !== undefined) return kept
     // Rewritten statements are cached by exact SQL. This suffices because queries that use row tokens usually have
     // parameters.
-    const exactKey = mayRewrite(text) ? `\u0002${key}\u0002${text}` : undefined
+    const exactKey = text.length <= parsedTextMax && mayRewrite(text) ? `\u0002${key}\u0002${text}` : undefined
     const rewritten = exactKey === undefined ? undefined : cache.exact(exactKey)
     if (rewritten !== undefined) return rewritten
     // Literals do not affect the classification. If they make the SQL too long for the parser, parse the blanked SQL.

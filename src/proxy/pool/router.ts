@@ -11,6 +11,7 @@
  *
  * @module
  */
+import { isTooLongForCommands } from '../../core/sql-length.ts'
 import { parseRouting, readsName, routingName, type Routing } from '../../core/routing.ts'
 import type { ClientFrame, ClientInput } from '../../login/client-input.ts'
 import { Status } from '../../wire/pgwire/messages.ts'
@@ -233,7 +234,12 @@ export class SessionRouter {
 
   /** Finds a SET of the routing in the transaction itself. The session's state shows it only afterwards, if at all. */
   #recordRouting(sql: string): boolean {
-    if (!/allwrite"?\."?routing/i.test(sql) || this.#session.poolKey.defaults === undefined) return false
+    if (
+      isTooLongForCommands(sql) ||
+      !/allwrite"?\."?routing/i.test(sql) ||
+      this.#session.poolKey.defaults === undefined
+    )
+      return false
     const routing = parseRouting(valueSetBy(sql, routingName) ?? '')
     this.#route.own = routing ?? this.#route.own
     return routing !== undefined

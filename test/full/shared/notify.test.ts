@@ -125,3 +125,16 @@ test(
     await writer.query('drop extension tcn, sslinfo, pg_surgery cascade')
   },
 )
+
+test('after a vacuum, a notification does not scan the earlier ones of its transaction', { skip }, async () => {
+  const writer = await bench.on(1)
+  await writer.query(`notify news, 'first'`)
+  await writer.query('vacuum')
+  const scans = async () =>
+    (await writer.query(`select pg_stat_get_xact_numscans('allwrite.notification'::regclass)::int as n`)).rows[0].n
+  await writer.query('begin')
+  const before = await scans()
+  await writer.query(`select count(pg_notify('news', g::text)) from generate_series(1, 200) g`)
+  assert.equal(await scans(), before)
+  await writer.query('rollback')
+})

@@ -4,12 +4,13 @@
  *
  * @module
  */
+import { isTooLongForCommands } from '../../../core/sql-length.ts'
 import type { Target } from '../../contract.ts'
 import type { Connections, PoolKey } from './connections.ts'
 
 /** Returns true if the SQL may drop, rename or copy a database. A comment can precede the keyword. */
 export const isDatabaseDdl = (text: string): boolean =>
-  /(?:\b(?:drop|create|alter)|\*\/|[\n\r])[ \t\f\v]*database\b/i.test(text)
+  !isTooLongForCommands(text) && /(?:\b(?:drop|create|alter)|\*\/|[\n\r])[ \t\f\v]*database\b/i.test(text)
 
 /**
  * Ensures that the node has a connection to each database that has clients and that the SQL may name.

@@ -6,6 +6,7 @@
  */
 import type { Node } from 'libpg-query'
 import { assert } from '../../../core/errors.ts'
+import { isTooLongForCommands } from '../../../core/sql-length.ts'
 
 /** Longer SQL would stall the other sessions of the thread. */
 const lengthMax = 64 * 1024
@@ -39,6 +40,7 @@ const mayHaveSeveral = /;\s*\S/
 
 /** Returns how each statement of the SQL ends a transaction. The list may have too many `other` commands. */
 export function commandsOf(sql: string): readonly Command[] {
+  if (isTooLongForCommands(sql)) return ['other']
   const isSingle = !mayHaveSeveral.test(sql)
   if (!mayEndTransaction.test(sql)) return isSingle ? ['other'] : ['other', 'other']
   // With a backslash, the end of a literal depends on the session's settings.
