@@ -115,14 +115,17 @@ export class Operator {
     })
   }
 
-  /** `allwrite stop --wait`, and a later start. */
+  /** `allwrite stop`, with or without `--wait`, and a later start. */
   async stopAndStart(host: Host<Member>): Promise<void> {
     const [world, { supervisor }] = [this.#world, host]
     const member = supervisor?.member
     if (!supervisor || !member?.isUp) return
     const sinceMs = world.scheduler.nowMs - newsMsMax
-    if (!(await attempt(() => member.stop.wait(() => undefined, world.scheduler.sleep(20_000)).then(() => true))))
-      return
+    const begin = (): Promise<void> =>
+      world.scheduler.random.chance(0.5)
+        ? member.stop.begin()
+        : member.stop.wait(() => undefined, world.scheduler.sleep(20_000))
+    if (!(await attempt(() => begin().then(() => true)))) return
     await supervisor.life.delay()
     world.planned(`${host.name} stops`, member.data.etcd, sinceMs, () => supervisor.stop())
     await this.#pause(20_000)
