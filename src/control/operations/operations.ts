@@ -310,9 +310,7 @@ export function createOperations(options: OperationsOptions): Operations {
   }
 
   /** The lease is not needed once the stop has begun, because the status shows that. */
-  const stop: Operations['stop'] = async (id, onProgress, isChecked = false) => {
-    const slot = slotOf(id)
-    if (!isChecked || !slot.child.wanted || !isUp()) return takeDown(id, onProgress, 'stopped')
+  const beginStop = async (slot: NodeSlot, onProgress: ProgressCallback): Promise<{ readonly done: Promise<void> }> => {
     using held = await lease.hold(`the stop of ${slot.name}`).catch(suggestForce)
     const others = inRegion().length > slots.size ? inRegion() : all()
     const isLast = slot.state === 'serving' && !(await canSpare(held, slot, others).catch(suggestForce))
@@ -322,7 +320,13 @@ export function createOperations(options: OperationsOptions): Operations {
       })
     }
     if (isLast) onProgress(`warning: ${noOtherNode(others)}`)
-    return takeDown(id, onProgress, 'stopped')
+    return { done: takeDown(slot.id, onProgress, 'stopped') }
+  }
+
+  const stop: Operations['stop'] = async (id, onProgress, isChecked = false) => {
+    const slot = slotOf(id)
+    if (isChecked && slot.child.wanted && isUp()) await (await beginStop(slot, onProgress)).done
+    else await takeDown(id, onProgress, 'stopped')
   }
 
   return {

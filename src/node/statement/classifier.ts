@@ -5,7 +5,7 @@
  * @module
  */
 import { randomBytes as cryptoRandomBytes } from 'node:crypto'
-import { parsedTextMax } from '../../core/sql-length.ts'
+import { parsedTextMax } from '../../wire/sql-length.ts'
 import { createClassificationCache } from './cache.ts'
 import { reachOfUnparsed } from './code/reach.ts'
 import { classifyStatement } from './classify.ts'

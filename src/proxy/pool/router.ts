@@ -11,7 +11,7 @@
  *
  * @module
  */
-import { isTooLongForCommands } from '../../core/sql-length.ts'
+import { isTooLongForCommands } from '../../wire/sql-length.ts'
 import { parseRouting, readsName, routingName, type Routing } from '../../core/routing.ts'
 import type { ClientFrame, ClientInput } from '../../login/client-input.ts'
 import { Status } from '../../wire/pgwire/messages.ts'

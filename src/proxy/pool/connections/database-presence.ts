@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { isTooLongForCommands } from '../../../core/sql-length.ts'
+import { isTooLongForCommands } from '../../../wire/sql-length.ts'
 import type { Target } from '../../contract.ts'
 import type { Connections, PoolKey } from './connections.ts'
 

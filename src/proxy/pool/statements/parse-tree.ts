@@ -6,7 +6,7 @@
  */
 import type { Node } from 'libpg-query'
 import { assert } from '../../../core/errors.ts'
-import { isTooLongForCommands } from '../../../core/sql-length.ts'
+import { isTooLongForCommands } from '../../../wire/sql-length.ts'
 
 /** Longer SQL would stall the other sessions of the thread. */
 const lengthMax = 64 * 1024
