@@ -115,6 +115,9 @@ test('a new supervisor adopts an agent whose options are unchanged, and does not
   const agents = async () => (await machine.status()).map(({ agentPid }) => agentPid)
   const before = await agents()
   process.kill(machine.pid, 'SIGKILL')
+  await until('a stop is refused', () =>
+    machine.command(['stop']).then(assert.fail, (error) => /without a supervisor/.test(String(error))),
+  )
   await machine.restart()
   await runFor(2_000)
   await whole(2)

@@ -61,7 +61,20 @@ test('if all machines run a plain stop at once, only one stops', async () => {
   })
   const refusals = (await Promise.allSettled(stops)).flatMap((one) => ('reason' in one ? String(one.reason) : []))
   assert.equal(cluster.down.size, 1)
-  for (const refusal of refusals) assert.match(refusal, /would lose the quorum|the cluster is busy: a stop/)
+  for (const refusal of refusals) assert.match(refusal, /lose the quorum|the cluster is busy: a stop/)
+})
+
+test('a plain stop does not take the last serving node from the other machines', async () => {
+  using cluster = createCluster(3)
+  for (const id of ['m2', 'm3']) cluster.joining.add(id)
+  await assert.rejects(cluster.coordinators.get('m1')!.begin(), /no serving node would remain/)
+  await cluster.coordinators.get('m2')!.begin()
+})
+
+test('a plain stop leaves the quorum to machines whose etcd members run without a supervisor', async () => {
+  using cluster = createCluster(3)
+  for (const id of ['m2', 'm3']) cluster.down.add(id)
+  await assert.rejects(cluster.coordinators.get('m1')!.begin(), /m2 is running but does not respond/)
 })
 
 test('if all machines wait to stop at once, only a minority stops', async () => {

@@ -45,11 +45,12 @@ export class StopCoordinator {
    * @throws AllwriteError if the stop would harm the other machines, or another action has the lease
    */
   async begin(): Promise<void> {
-    const { lease, status } = this.#options
+    const { lease, status, pollVotes } = this.#options
     const { machines = [], state } = status()
     if (machines.length < 2 || state === 'stopping') return
     using stack = new DisposableStack()
     const held = stack.use(await lease.hold(action).catch(suggestForce))
+    await pollVotes().catch(() => undefined)
     refuseUnlessForced('stop this machine', whyStopHarms(await held.observe().catch(suggestForce)))
     stack.move()
   }

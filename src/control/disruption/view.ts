@@ -38,18 +38,29 @@ const hasRunningMember = ({ machine, machines = [] }: MachineView): boolean =>
 export const canSpareNode = ({ own, others }: View, node: string, candidates: readonly string[]): boolean =>
   [own, ...staying(others)].flatMap(servingNodesOf).some(({ id }) => id !== node && candidates.includes(id))
 
+/** A machine whose supervisor is starting or has crashed does not respond, but its clients may depend on the quorum. */
+function whySilentMachineNeedsVote({ own, others }: View): string | undefined {
+  const { machine: self, machines = [] } = own
+  const isAmong = (views: readonly MachineView[], id: string): boolean => views.some(({ machine }) => machine === id)
+  const silent = machines.find(({ id, etcd }) => id !== self && etcd === 'up' && !isAmong(others, id))
+  const voters = machines.filter(({ vote }) => vote === true)
+  const remaining = voters.filter(({ id, etcd }) => etcd === 'up' && isAmong(staying(others), id))
+  const isNeeded = voters.some(({ id }) => id === self) && remaining.length <= voters.length / 2
+  return silent && isNeeded ? `${silent.id} is running but does not respond, and may lose the quorum` : undefined
+}
+
 /** Returns why a stop would harm the machines that keep running. A cluster that serves nowhere else may stop. */
 export function whyStopHarms({ own, others }: View): string | undefined {
   const remaining = staying(others)
   const isLeaving = (id: string): boolean => id !== own.machine && !remaining.some(({ machine }) => machine === id)
   const machines = (own.machines ?? []).map((one) => (isLeaving(one.id) ? { ...one, stopping: true as const } : one))
   const near = remaining.filter(({ region }) => region === own.region)
-  const hasDrainedNode = ({ machine, nodes }: MachineView): boolean =>
-    nodes.some((node) => node.machine === machine && node.draining && wouldServe(node.state))
+  const hasNode = ({ machine, nodes }: MachineView): boolean => nodes.some((node) => node.machine === machine)
   const isLast = servingNodesOf(own).length > 0 && near.flatMap(servingNodesOf).length === 0
   return (
     whyNotStop({ ...own, machines }, own.machine) ??
-    (isLast && near.some(hasDrainedNode) ? 'the nodes of the other machines are drained' : undefined)
+    whySilentMachineNeedsVote({ own, others }) ??
+    (isLast && near.some(hasNode) ? 'no serving node would remain' : undefined)
   )
 }
 

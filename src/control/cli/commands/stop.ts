@@ -11,7 +11,7 @@ import { AllwriteError } from '../../../core/errors.ts'
 import { processAlive } from '../../../postgres/index.ts'
 import { requestSupervisor } from '../../control-socket/client.ts'
 import { fieldsOf } from '../../json.ts'
-import { stopUnattended, notRunningError } from '../../processes/unattended.ts'
+import { findRunningProcesses, stopUnattended, notRunningError } from '../../processes/unattended.ts'
 import { dataOption, examples, nodeArgument } from '../option.ts'
 import { printProgress } from '../../terminal.ts'
 import { readLaterGeneration } from '../../data-dir/lineage-file.ts'
@@ -62,6 +62,13 @@ async function requireDispensable(dir: string): Promise<void> {
     // A machine that waits for its peers has no status, and nothing depends on it.
     if (readRegistry(dir) !== undefined && readLaterGeneration(dir) === undefined) throw thrown
   })
+  const hasOthers = (): boolean => (readRegistry(dir)?.machines.length ?? 0) > 1
+  if (status === undefined && hasOthers() && findRunningProcesses(realpathSync(dir)) !== undefined) {
+    throw new AllwriteError('configuration', 'cannot stop this machine: it is running without a supervisor', {
+      detail: 'Only a supervisor can check that the other machines keep their quorum.',
+      hint: `Run "allwrite up --data ${dir}" first. To proceed anyway, add --force.`,
+    })
+  }
   if (status?.machine === undefined || status.state === 'stopping') return
   refuseUnlessForced('stop this machine', whyNotStop(status, status.machine))
 }

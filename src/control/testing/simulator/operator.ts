@@ -121,13 +121,12 @@ export class Operator {
     const member = supervisor?.member
     if (!supervisor || !member?.isUp) return
     const sinceMs = world.scheduler.nowMs - newsMsMax
+    const isPlain = world.scheduler.random.chance(0.5)
     const begin = (): Promise<void> =>
-      world.scheduler.random.chance(0.5)
-        ? member.stop.begin()
-        : member.stop.wait(() => undefined, world.scheduler.sleep(20_000))
+      isPlain ? member.stop.begin() : member.stop.wait(() => undefined, world.scheduler.sleep(20_000))
     if (!(await attempt(() => begin().then(() => true)))) return
     await supervisor.life.delay()
-    world.planned(`${host.name} stops`, member.data.etcd, sinceMs, () => supervisor.stop())
+    world.planned(`${host.name} stops`, member.data.etcd, sinceMs, () => supervisor.stop(), isPlain)
     await this.#pause(20_000)
     Supervisor.start(world, host)
   }

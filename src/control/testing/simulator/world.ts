@@ -84,7 +84,7 @@ export const backupPlace = 'backups'
 
 export const unavailable = (what: string): AllwriteError => new AllwriteError('unavailable', what)
 
-export class World<M extends { readonly node: string }> {
+export class World<M extends { readonly node: string; readonly isUp: boolean }> {
   readonly scheduler: Scheduler
   readonly hosts: readonly Host<M>[]
   readonly hasBackups: boolean
@@ -177,8 +177,9 @@ export class World<M extends { readonly node: string }> {
 
   /**
    * Performs a step of a planned action, and checks what it has left. It need not allow for a fault that followed `sinceMs`.
+   * @param isPlainStop if true, it need not allow for machines that are still starting either
    */
-  planned(text: string, etcd: Etcd, sinceMs: number, step: () => void): void {
+  planned(text: string, etcd: Etcd, sinceMs: number, step: () => void, isPlainStop = false): void {
     const hasCopy = (): boolean => this.hosts.some(({ data }) => data?.etcd === etcd && data.isComplete)
     // With fewer than three machines, the cluster does not promise to tolerate a stop.
     const isTolerant = etcd.registry.machines.length > 2 || text.includes('member')
@@ -187,7 +188,7 @@ export class World<M extends { readonly node: string }> {
     step()
     if (this.faultMs >= sinceMs || this.hosts.every(({ data }) => data?.etcd !== etcd)) return
     assert(!had.copy || hasCopy(), `${text}: the last copy is gone`)
-    if (this.running(etcd).length === 0) return
+    if (this.running(etcd).every(({ supervisor }) => isPlainStop && !supervisor?.member?.isUp)) return
     assert(!had.quorum || this.hasQuorum(etcd), `${text}: the quorum is gone`)
     assert(!had.node || this.hasServingNode(etcd) || !text.includes('node'), `${text}: the last serving node is gone`)
   }
