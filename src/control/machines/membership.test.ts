@@ -55,3 +55,12 @@ test('a learner gets its vote under the disruption lease', async () => {
 test('a learner whose machine has begun to stop gets no vote, whatever its last report says', async () => {
   deepEqual(await changesWith('stopping', 'up'), [])
 })
+
+test('the learner of a removed machine gets no vote on behalf of its replacement at the same address', async () => {
+  const machines = registry.machines.map((one) => (one.machine === 2 ? { ...one, machine: 4 } : one))
+  const view = { self: 1, registry: { ...registry, machines }, members, isLive: () => true, lacksData: () => false }
+  const changes: string[] = []
+  const lease = { seemsHeld: true, hold: () => Promise.reject(new Error('a learner leaves without the lease')) }
+  await changeMembership(view, lease, async ({ kind, member }) => void changes.push(`${kind} ${member.name}`))
+  deepEqual(changes, ['remove m2'])
+})

@@ -23,12 +23,20 @@ export interface MembershipView {
 export const managesMembership = ({ self, registry, isLive }: MembershipView): boolean =>
   holdersOf(registry).find(({ machine }) => machine === self || isLive(machine))?.machine === self
 
+/** Returns the address of the machine's member, or one that no member has. A member has no name until it has started. */
+function peerOf(members: readonly EtcdMember[], name: string, address: string): string {
+  // If a machine's address changes, etcd and the registry learn of it at different times.
+  const own = members.find((member) => member.name === name)
+  // The member of a lost machine may still have the address of its replacement.
+  const isTaken = members.some((member) => member.peer === address && member.name !== '')
+  return own?.peer ?? (isTaken ? name : address)
+}
+
 const nextMemberChange = ({ self, registry, members, isLive, lacksData }: MembershipView): MemberChange | undefined =>
   planMemberChange(
     members,
     holdersOf(registry).map(({ machine, host, etcd, leaving = false }) => ({
-      // If a machine's address changes, etcd and the registry learn of it at different times.
-      peer: members.find(({ name }) => name === machineName(machine))?.peer ?? formatHostPort(host, etcd.peers),
+      peer: peerOf(members, machineName(machine), formatHostPort(host, etcd.peers)),
       isLive: machine === self || isLive(machine),
       isLeaving: leaving,
       lacksData: lacksData(machine),
