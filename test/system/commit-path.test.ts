@@ -134,6 +134,8 @@ const costOf = async (transact: (id: number) => Promise<unknown>): Promise<Cost>
       }
       if (to === 'journal') add(`bytes: ${from} → ${to}`, bytes)
     }
+    // If a sync has seemed slow, the journal syncs in the thread pool, whose completion wakes it once more.
+    if (!counts.has('writes: journal → disk')) add('wake-ups: journal', -1)
     const now = look()
     for (const [index, name] of [...watched.values()].entries()) add(name, (now[index] ?? 0) - (wakeUps[index] ?? 0))
     wakeUps = now
