@@ -20,6 +20,18 @@ const move = (thread, group) => {
 
 const threadsOf = (pid) => (existsSync(`/proc/${pid}`) ? readdirSync(`/proc/${pid}/task`) : [])
 
+/** A group is busy while it has a thread that has just been started, or is exiting. */
+const remove = (group) => {
+  for (const deadline = performance.now() + 5_000; ;) {
+    for (const thread of readFileSync(`${group}/tasks`, 'latin1').match(/\d+/g) ?? []) move(thread, root)
+    try {
+      return rmdirSync(group)
+    } catch (error) {
+      if (error.code !== 'EBUSY' || performance.now() > deadline) throw error
+    }
+  }
+}
+
 /** Gives each set of threads its own quota. Threads and processes that they start later share it. */
 const limit = (sets, percent, periodUs) => {
   const groups = sets.map((threads) => {
@@ -32,10 +44,7 @@ const limit = (sets, percent, periodUs) => {
   })
   const restore = () => {
     process.off('exit', restore)
-    for (const group of groups) {
-      for (const thread of readFileSync(`${group}/tasks`, 'latin1').match(/\d+/g) ?? []) move(thread, root)
-      rmdirSync(group)
-    }
+    for (const group of groups) remove(group)
   }
   process.once('exit', restore)
   return restore
