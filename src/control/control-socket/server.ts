@@ -6,17 +6,17 @@
  * @module
  */
 import { AllwriteError } from '../../core/errors.ts'
-import { heartbeatMs } from '../../liveness/silence.ts'
 import { parseNodeName } from '../../core/ids.ts'
 import { parseAs } from '../../core/json-schema.ts'
 import type { Fields } from '../json.ts'
 import { logRequestSchema, type LogRequest, type Page } from '../logs/files.ts'
-import { serveLines, type LineClient, type LineError } from '../ipc/line-server.ts'
+import { serveLines, type LineError } from '../ipc/line-server.ts'
 import type { SwapResult, Registry } from '../model/registry.ts'
 import { parseRegionChange, type RegionChange } from '../model/region-requests.ts'
 import { parseSettingsRequest, type SettingsRequest } from '../model/settings.ts'
 import type { MachineReport } from '../model/node-report.ts'
 import type { ClusterStatus } from '../model/status.ts'
+import { Followers } from './followers.ts'
 import { parseSuccessor, type Successor } from './successor.ts'
 
 /** The operations that commands can request from the supervisor. Long-running ones report their progress. */
@@ -218,12 +218,10 @@ export type ControlResult =
 
 export type ControlSuccess = Extract<ControlResult, { ok: true }>
 
-/** How often a `follow` client receives the state of the nodes, in ms. */
-const reportEveryMs = 250
-
 /** Listens on `path`. Replacing a socket left by a killed predecessor is safe, because the cluster's lock is held. */
-export const serveControl = (path: string, controlled: ControlTarget): Promise<AsyncDisposable> =>
-  serveLines(path, async (request, client) => {
+export const serveControl = (path: string, controlled: ControlTarget): Promise<AsyncDisposable> => {
+  const followers = new Followers(() => controlled.report())
+  return serveLines(path, async (request, client) => {
     if (request['command'] === 'token' || request['command'] === 'proxy_token') {
       const address = optionalText(request['address'])
       const token = await (request['command'] === 'token'
@@ -250,19 +248,10 @@ export const serveControl = (path: string, controlled: ControlTarget): Promise<A
       const rejection = await controlled.configure(parseSettingsRequest(request['config']), onProgress)
       return { rejection, status: controlled.status() }
     }
-    if (request['command'] === 'follow') await follow(controlled, client)
+    if (request['command'] === 'follow') await followers.serve(client)
     else await run(request, controlled, onProgress, client.gone)
     return { status: controlled.status() }
   })
-
-async function follow(controlled: ControlTarget, { send, gone }: LineClient): Promise<void> {
-  const onProgress = () => send({ report: controlled.report() })
-  onProgress()
-  const timer = setInterval(onProgress, reportEveryMs)
-  const heartbeats = setInterval(() => send({ heartbeat: true }), heartbeatMs)
-  await gone
-  clearInterval(timer)
-  clearInterval(heartbeats)
 }
 
 async function run(

@@ -9,7 +9,7 @@ const delayed = (pacing: DeliveryPacing, fromMs: number, toMs: number, everyMs: 
   )
 
 test('entries are delivered at once while the journal is not busy', () => {
-  assert.deepEqual(delayed(new DeliveryPacing(), 0, 5_000, 20), [])
+  assert.deepEqual(delayed(new DeliveryPacing(), 0, 5_000, 50), [])
 })
 
 test('a reader that only follows a busy journal receives batches, until the journal is quiet again', () => {

@@ -9,12 +9,12 @@
  */
 
 /** The longest delay of an entry, in ms. */
-export const batchMs = 20
+export const batchMs = 50
 /** How long a reader is served without delay after its latest request, in ms. */
 export const attentiveMs = 1_000
 /** The journal is busy if it announced new entries at least {@link busyAnnouncementsMin} times in the previous window. */
 const windowMs = 250
-const busyAnnouncementsMin = 20
+const busyAnnouncementsMin = 8
 
 export class DeliveryPacing {
   #askedMs = -Infinity
