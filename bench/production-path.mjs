@@ -13,7 +13,7 @@ import { enterTestBed, needsTestBed } from '../dist/testing/test-bed/network-nam
 import { formatLedgers, measureCosts, tableOf } from './ledger.mjs'
 import { median } from './median.mjs'
 import { measure } from './sysbench.mjs'
-import { startWarm, systems } from './systems.mjs'
+import { startWarm, systems, warmUp } from './systems.mjs'
 import { entries } from './three-machines.mjs'
 
 const { values: options } = parseArgs({
@@ -40,7 +40,7 @@ const titles = [...running.keys()].map((name) => systems[name].title)
 /** Returns the rounds of each system. They alternate, so that a slow minute of the host affects all systems. */
 const measureEntry = async (script, entry) => {
   const entered = [...running.values()].map((one) => ({ ...one, targets: one.targetsAt?.(entry) ?? one.targets }))
-  for (const { targets } of entered) await measure(targets, script, clients, Number(options.warmup), size)
+  await warmUp(entered, script, Number(options.warmup), size)
   const results = entered.map(() => [])
   for (let round = 0; round < Number(options.rounds); round++) {
     for (const [at, system] of entered.entries()) {

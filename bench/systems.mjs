@@ -107,7 +107,20 @@ export const systemNamed = (name) => {
 }
 
 /**
- * Starts the named systems that are available, and warms up their caches and JIT one at a time.
+ * Runs all systems at the same time. In turns, the first would be idle for longest. V8 would discard its optimized code meanwhile, and its
+ * agents would use a fifth more CPU time in the measurement.
+ * @param {readonly Started[]} started
+ * @param {number} seconds for each system
+ */
+export const warmUp = (started, script, seconds, size) => {
+  const able = started.filter(({ targets }) => supports(targets, script))
+  return Promise.all(
+    able.map(({ targets }) => measureWorkload(targets, script, warmupClients, seconds * able.length, size)),
+  )
+}
+
+/**
+ * Starts the named systems that are available, and warms up their caches and JIT.
  * @param {readonly string[]} names
  * @param {{ nodes: number, ports: string, size: { tables: number, tableSize: number }, scripts: readonly string[], warmup: number }}
  * how `warmup` is in seconds per system; `ports` is `cluster` for Allwrite's cluster endpoint, `nodes`, or an entry of three-machines.mjs
@@ -138,11 +151,8 @@ export const startWarm = async (names, { nodes, ports, size, scripts, warmup }) 
       running.set(name, started)
       await prepareWorkloads(started.targets, scripts, size)
     }
-    const seconds = Math.ceil(warmup / scripts.length)
-    for (const script of warmup > 0 ? scripts : []) {
-      for (const { targets } of running.values())
-        if (supports(targets, script)) await measureWorkload(targets, script, warmupClients, seconds, size)
-    }
+    for (const script of warmup > 0 ? scripts : [])
+      await warmUp([...running.values()], script, Math.ceil(warmup / scripts.length), size)
     return { running, notes, stop }
   } catch (error) {
     await stop()
