@@ -15,7 +15,6 @@
  */
 import { setMaxListeners } from 'node:events'
 import { mkdirSync, readdirSync, rmSync } from 'node:fs'
-import { Agent } from 'node:http'
 import { join } from 'node:path'
 import type { AwsConfig } from '../aws/config.ts'
 import { windowDefault } from '../core/certifier.ts'
@@ -94,8 +93,6 @@ const farBehind = windowDefault
 const catchUpPollMs = 2_000
 /** How long the topology is cached, in ms. It is read from a file, and consulted for every journal entry. */
 const topologyCacheMs = 250
-/** An idle connection to another node is closed after this many ms, before that node closes it. */
-const peerIdleMsMax = 4_000
 
 export interface NodeOptions {
   readonly node: NodeId
@@ -610,7 +607,7 @@ function openProbes({ options, later, server, fatal }: BaseParts): Promise<Probe
   })
 }
 
-/** Its requests delay commits, so they use open connections, and no overdue request of a feature makes them fail. */
+/** Its requests delay commits, so they read no file, and no overdue request of a feature makes them fail. */
 function openRequiredPosition({ options, numbers }: BaseParts, services: NodeServices): RequiredPosition {
   let cached: { readonly addresses: readonly NodeAddress[]; readonly topology: Topology<NodeId> } | undefined
   const addresses = (): readonly NodeAddress[] => {
@@ -618,8 +615,7 @@ function openRequiredPosition({ options, numbers }: BaseParts, services: NodeSer
     if (cached?.topology !== topology) cached = { addresses: options.addresses(), topology }
     return cached.addresses
   }
-  const agent = new Agent({ keepAlive: true, timeout: peerIdleMsMax })
-  const sender = createPeerRequests({ secrets: options.secrets, addresses, after: callLater, agent })
+  const sender = createPeerRequests({ secrets: options.secrets, addresses, after: callLater })
   return new RequiredPosition({ ...services, numbers, peers: { ...services.peers, send: sender.send.bind(sender) } })
 }
 

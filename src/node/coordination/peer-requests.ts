@@ -10,7 +10,7 @@
  * @module
  */
 import { createHash, createHmac, timingSafeEqual } from 'node:crypto'
-import { request as httpRequest, type Agent, type IncomingMessage, type ServerResponse } from 'node:http'
+import { Agent, request as httpRequest, type IncomingMessage, type ServerResponse } from 'node:http'
 import { json } from 'node:stream/consumers'
 import { AllwriteError, assert } from '../../core/errors.ts'
 import { acceptedSecrets, type ClusterSecrets } from '../../core/secrets.ts'
@@ -20,6 +20,8 @@ import { peerPathPrefix, type NodeAddress } from '../../login/node-login.ts'
 const responseMsMax = 2_000
 /** How long an overdue request stays open, in ms. After that, the next request waits for the node again. */
 const overdueMsMax = 30_000
+/** An idle connection is closed after this many ms, before the other node closes it. */
+const idleMsMax = 4_000
 
 export interface PeerRequests {
   /** Registers the handler for a type of request. Its argument and its result are sent as JSON. */
@@ -40,8 +42,6 @@ export interface PeerRequestsOptions {
   readonly addresses: () => readonly NodeAddress[]
   /** Calls `run` once after `ms`, and returns a function that cancels the call. */
   readonly after: (ms: number, run: () => void) => () => void
-  /** Keeps connections open between requests. Without it, each request has its own. */
-  readonly agent?: Agent
 }
 
 const digest = (text: string): Buffer => createHash('sha256').update(text).digest()
@@ -49,7 +49,9 @@ const digest = (text: string): Buffer => createHash('sha256').update(text).diges
 const authorizationOf = (secret: string): string =>
   `Bearer ${createHmac('sha256', secret).update('allwrite peer requests').digest('base64url')}`
 
-export const createPeerRequests = ({ secrets, addresses, after, agent }: PeerRequestsOptions): PeerRequests => {
+export const createPeerRequests = ({ secrets, addresses, after }: PeerRequestsOptions): PeerRequests => {
+  // Between machines, a new connection costs a TLS handshake.
+  const agent = new Agent({ keepAlive: true, timeout: idleMsMax })
   const handlers = new Map<string, (body: unknown) => Promise<unknown>>()
   const overdue = new Set<{ readonly node: number }>()
 
@@ -58,10 +60,7 @@ export const createPeerRequests = ({ secrets, addresses, after, agent }: PeerReq
       const path = peerPathPrefix + type
       const signal = AbortSignal.timeout(overdueMsMax)
       const authorization = authorizationOf(secrets().agentSecret)
-      httpRequest(
-        { host, port, path, method: 'POST', headers: { authorization }, agent: agent ?? false, signal },
-        resolve,
-      )
+      httpRequest({ host, port, path, method: 'POST', headers: { authorization }, agent, signal }, resolve)
         .on('error', reject)
         .end(JSON.stringify(body))
     })

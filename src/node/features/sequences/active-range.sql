@@ -89,7 +89,9 @@ REVOKE ALL ON FUNCTION allwrite.relations_named(text[], name[]) FROM PUBLIC;
 -- values, because a switch to an earlier range discards them.
 -- path: the schemas in the session's search_path. An unqualified name that none of them has stands for those of all schemas.
 CREATE OR REPLACE FUNCTION allwrite.unprepared_sequences(names text[], retryable boolean, path name[]) RETURNS TABLE (name text, elsewhere boolean, scarce boolean, exhausted boolean)
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off
+-- The planner expects many thousands of names, and each call would clear hash tables of that size.
+SET work_mem = '128kB' SET jit = off AS $$
   WITH RECURSIVE reached (name) AS (
     SELECT n FROM unnest(names) n WHERE left(n, 1) <> '?'
     UNION SELECT more.name FROM reached r, parse_ident(ltrim(r.name, '*'), false) AS part, LATERAL (

@@ -21,7 +21,7 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import type { Position } from '../../../core/ids.ts'
 import { namesIn, type KeyChanges } from '../../feature-api.ts'
-import { reportEveryMs, type Claims } from './claims.ts'
+import type { Claims } from './claims.ts'
 import type { KeptPositions } from './kept-positions.ts'
 import { Channel, openMailbox, type MailboxOptions } from './mailbox.ts'
 
@@ -62,9 +62,10 @@ export interface ActiveRanges {
   /**
    * Prepares the sequences that the names lead to. Never rejects.
    * @param retryable whether the agent can retry the statements if a range runs out
-   * @returns the time until which the names need no further call, unless a sequence changes or a range is lost
+   * @returns undefined if the next statement must call again. Otherwise, the names need no call until a sequence changes or a range is
+   * lost. The result then lists their sequences that several nodes use, which must be reported to {@link Claims.used}.
    */
-  bring(names: readonly string[], searchPath: string, retryable: boolean): Promise<number | undefined>
+  bring(names: readonly string[], searchPath: string, retryable: boolean): Promise<readonly string[] | undefined>
   /**
    * Requests the active range or, if it is here already, moves it after the values of all other nodes. Resolves to false
    * if that is not possible now. Never rejects.
@@ -268,10 +269,11 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       }),
     )
     // While code would read an outdated file, each statement must be checked (reading/scans.sql).
-    if (rows.length > 0 && (await query(scansRemote, [names, namesIn(path)])).length > 0) return undefined
+    if (rows.length > 0 && (await query(scansRemote, [names, namesIn(path)], 'scanned_sequences')).length > 0)
+      return undefined
     // The range of a scarce sequence is checked before every statement.
     if (!isNew || rows.some(({ scarce }) => scarce === 'true')) return undefined
-    return rows.some(({ elsewhere }) => elsewhere !== 'true') ? options.now() + reportEveryMs : Infinity
+    return rows.flatMap(({ name, elsewhere }) => (elsewhere === 'true' ? [] : (name ?? '')))
   }
 
   // --- responding ---

@@ -12,6 +12,7 @@ const claimsWithin = async (seconds: number, isUsedElsewhere: (nowMs: number) =>
     query: () => Promise.resolve([]),
     internal: { run: () => Promise.resolve([]) },
     advance: () => Promise.resolve(claimed.push(nowMs / 1000) > 0),
+    onClaimed: () => undefined,
     isUsedElsewhere: () => Promise.resolve(isUsedElsewhere(nowMs)),
     now: () => nowMs,
     onError: assert.ifError,

@@ -30,6 +30,8 @@ export interface ClaimsOptions {
   /** Moves this node to a range after all others, and resolves to false if that is not possible now. */
   readonly advance: (name: string) => Promise<boolean>
   readonly isUsedElsewhere: (name: string) => Promise<boolean>
+  /** Called when a sequence has got its active range here. */
+  readonly onClaimed: () => void
   /** Returns monotonic time in ms. */
   readonly now: () => number
   readonly onError: (error: unknown) => void
@@ -93,6 +95,7 @@ export const createClaims = (options: ClaimsOptions): Claims => {
     use.claimedMs = now()
     use.checkAtMs = now() + use.backoffMs
     await query(activateSql, [name])
+    options.onClaimed()
     await publish(name)
     return true
   }

@@ -81,6 +81,7 @@ const serve = async (
     ...options,
     advance: (name) => leaser.advance(name),
     isUsedElsewhere: (name) => isUsedElsewhere(options, name),
+    onClaimed: invalidate,
     onError: (error) => warn(error, 'could not claim a sequence'),
   })
   onClaims(claims)
@@ -124,10 +125,11 @@ const serve = async (
   const ranges: RangesService = {
     memory: () => shared.memory,
     async bring(names, path, retryable) {
-      const untilMs = await activeRanges.bring(names, path, retryable)
+      const inCommonUse = await activeRanges.bring(names, path, retryable)
       await rangeSwitches.waitUntilDone()
-      return untilMs
+      return inCommonUse
     },
+    used: async (names) => void (await Promise.all(names.map((name) => claims.used(name)))),
     activate: (name) => activeRanges.activate(name),
     takeLead: (name) => activeRanges.takeLead(name),
     async exhausted({ message }) {

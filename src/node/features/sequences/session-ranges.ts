@@ -8,10 +8,11 @@ import { SharedNumbers } from '../../../threads/shared-numbers.ts'
 import { serviceKey, type ThreadHost } from '../../feature-api.ts'
 import { namesMax, type ActiveRanges } from './active-range.ts'
 import { findAllocatingNames, mayScanSequences } from './allocation-scan.ts'
+import { reportEveryMs } from './claims.ts'
 import type { SessionSequences } from './session.ts'
 
 export const rangeNumbers = [
-  // Increases when a sequence changes, or stops having its active range here.
+  // Increases when a sequence changes, or its active range arrives by a claim or leaves.
   'generation',
   // The number of range switches in progress, and the performance.now() time after the last one, in µs.
   'switches',
@@ -22,27 +23,48 @@ export interface RangesService extends Required<Pick<SessionSequences, 'exhauste
   memory(): SharedArrayBuffer
   /** Also waits for the range switches in progress. */
   readonly bring: ActiveRanges['bring']
+  /** Reports that a statement is about to use these sequences, which several nodes use. Never rejects. */
+  used(sequences: readonly string[]): Promise<void>
 }
+
+/** What is known of a name that needs no preparation. */
+interface Prepared {
+  /** Its sequences that several nodes use. */
+  readonly shared: readonly string[]
+  reportedMs: number
+}
+
+const isDue = ({ shared, reportedMs }: Prepared): boolean =>
+  shared.length > 0 && performance.now() - reportedMs >= reportEveryMs
 
 export const rangesService = serviceKey<RangesService>('sequences')
 
 export const openSessionRanges = (host: ThreadHost): SessionSequences => {
   const main = host.remote(rangesService)
-  const shared = new SharedNumbers(rangeNumbers, main.callSync('memory'))
-  /** Names, each with a search_path, that need no preparation until the given time, or until the generation changes. */
-  const clear = new Map<string, number>()
-  let clearIn = 0
+  const numbers = new SharedNumbers(rangeNumbers, main.callSync('memory'))
+  /** By search_path and name. The entries hold until the generation changes. */
+  const prepared = new Map<string, Prepared>()
+  let preparedIn = 0
 
   /** A new view or function may select from a sequence. */
   const scopeOf = (statements: Parameters<SessionSequences['bring']>[0], path: string): string =>
     statements.some(mayScanSequences) ? `${host.catalogState()}\0${path}` : path
 
-  const isClear = (name: string, path: string): boolean => {
-    const generation = shared.get('generation')
-    if (clearIn !== generation || clear.size > namesMax) clear.clear()
-    clearIn = generation
-    const untilMs = clear.get(`${path}\0${name}`) ?? -Infinity
-    return untilMs === Infinity || performance.now() < untilMs
+  const find = (name: string, scope: string): Prepared | undefined => {
+    const generation = numbers.get('generation')
+    if (preparedIn !== generation || prepared.size > namesMax) prepared.clear()
+    preparedIn = generation
+    return prepared.get(`${scope}\0${name}`)
+  }
+
+  const needsCall = (name: string, scope: string): boolean => {
+    const known = find(name, scope)
+    return known === undefined || isDue(known)
+  }
+
+  const report = async (due: readonly Prepared[]): Promise<void> => {
+    await main.call('used', [...new Set(due.flatMap(({ shared }) => shared))])
+    for (const known of due) known.reportedMs = performance.now()
   }
 
   return {
@@ -50,18 +72,21 @@ export const openSessionRanges = (host: ThreadHost): SessionSequences => {
       const names = findAllocatingNames(statement)
       if (names.length === 0) return false
       const scope = scopeOf([statement], path)
-      return shared.get('switches') > 0 || names.some((name) => !isClear(name, scope))
+      return numbers.get('switches') > 0 || names.some((name) => needsCall(name, scope))
     },
     async bring(statements, path, retryable) {
-      const [generation, scope] = [shared.get('generation'), scopeOf(statements, path)]
-      const names = [...new Set(statements.flatMap(findAllocatingNames))].filter((name) => !isClear(name, scope))
-      if (names.length === 0 && shared.get('switches') === 0) return true
-      const untilMs = await main.call('bring', names, path, retryable)
-      if (untilMs !== undefined && generation === clearIn)
-        for (const name of names) clear.set(`${scope}\0${name}`, untilMs)
-      return untilMs !== undefined
+      const [all, scope] = [[...new Set(statements.flatMap(findAllocatingNames))], scopeOf(statements, path)]
+      const due = all.flatMap((name) => find(name, scope) ?? []).filter(isDue)
+      if (due.length > 0) await report(due)
+      const generation = numbers.get('generation')
+      const names = all.filter((name) => find(name, scope) === undefined)
+      if (names.length === 0 && numbers.get('switches') === 0) return true
+      const shared = await main.call('bring', names, path, retryable)
+      if (shared !== undefined && generation === preparedIn)
+        for (const name of names) prepared.set(`${scope}\0${name}`, { shared, reportedMs: performance.now() })
+      return shared !== undefined
     },
-    switchedMs: () => shared.get('switchedUs') / 1000,
+    switchedMs: () => numbers.get('switchedUs') / 1000,
     exhausted: (error) => main.call('exhausted', error),
     activate: (name) => main.call('activate', name),
     takeLead: (name) => main.call('takeLead', name),

@@ -9,7 +9,9 @@
 
 -- Returns the sequences from which a statement may select, and whose active range is not here.
 CREATE OR REPLACE FUNCTION allwrite.scanned_sequences(names text[], path name[]) RETURNS oid[]
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET jit = off AS $$
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan
+-- As in allwrite.unprepared_sequences().
+SET work_mem = '128kB' SET jit = off AS $$
 DECLARE
   remote oid[] := ARRAY(SELECT g.sequence FROM allwrite.range g JOIN allwrite.sequence q USING (name)
     WHERE (g.runs <> 'here' OR allwrite.is_claimed(q.home, g.claim)) AND NOT g.opened AND NOT g.pending
