@@ -10,7 +10,9 @@ const folder = mkdtempSync(join(tmpdir(), 'change-log-'))
 after(() => rmSync(folder, { recursive: true, force: true }))
 
 const add = (log: ChangeLog, subxid: number, size: number, mark: number): void => {
-  log.reserve(subxid, size).fill(mark)
+  const restBytes = mark % 2 === 0 ? 0 : Math.max(0, size - 5)
+  log.reserve(subxid, size - restBytes, 0, restBytes).fill(mark)
+  log.append(Buffer.alloc(restBytes, mark), 0, restBytes)
 }
 
 /** Returns every frame as [length, mark], whether the log is in memory or spooled. */

@@ -67,17 +67,29 @@ export class ChangeLog {
    * Reserves space for a message of `length` bytes. The caller must fill the returned view immediately.
    * @param subxid the subtransaction that made the change, or 0 if no rollback removes it
    * @param place the LSN of the change
+   * @param restBytes the length of the rest of the message, which the caller then passes to {@link append}
    */
-  reserve(subxid: number, length: number, place = 0): Buffer {
+  reserve(subxid: number, length: number, place = 0, restBytes = 0): Buffer {
     const need = headerBytes + length
     if (this.#tailBytes + need > this.#tail.length) this.#grow(need)
     const at = this.#tailBytes
-    this.#tail.writeUInt32BE(length, at)
+    this.#tail.writeUInt32BE(length + restBytes, at)
     this.#tail.writeUInt32BE(subxid, at + 4)
     this.#tail.writeDoubleBE(place, at + 8)
     this.#tailBytes += need
     this.#frames += 1
     return this.#tail.subarray(at + headerBytes, at + need)
+  }
+
+  /** Adds the rest of the last message. If that exceeds the memory limit, it goes to the file without a copy. */
+  append(bytes: Buffer, start: number, end: number): void {
+    const need = end - start
+    if (need > memoryBytesMax) {
+      this.#spill()
+      return this.#write(bytes.subarray(start, end))
+    }
+    if (this.#tailBytes + need > this.#tail.length) this.#grow(need)
+    this.#tailBytes += bytes.copy(this.#tail, this.#tailBytes, start, end)
   }
 
   #grow(need: number): void {
@@ -93,19 +105,18 @@ export class ChangeLog {
 
   #spill(): void {
     if (this.#tailBytes === 0) return
-    if (this.#failure === undefined) this.#writeTail()
+    this.#write(this.#tail.subarray(0, this.#tailBytes))
     this.#tailBytes = 0
   }
 
-  #writeTail(): void {
+  #write(bytes: Buffer): void {
+    if (this.#failure !== undefined) return
     try {
       // Synchronous on purpose. The write goes to the page cache, and it provides backpressure on the capture stream.
       this.#fd ??= openSync(this.#spoolPath, 'wx+', 0o600)
       let done = 0
-      while (done < this.#tailBytes) {
-        done += writeSync(this.#fd, this.#tail, done, this.#tailBytes - done, this.#fileBytes + done)
-      }
-      this.#fileBytes += this.#tailBytes
+      while (done < bytes.length) done += writeSync(this.#fd, bytes, done, bytes.length - done, this.#fileBytes + done)
+      this.#fileBytes += bytes.length
     } catch (error) {
       this.#failure = new AllwriteError('unavailable', 'could not write the changes of the transaction to disk', {
         sqlState: '53100',

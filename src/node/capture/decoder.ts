@@ -237,13 +237,13 @@ export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) =>
     const relationId = bytes.readUInt32BE(start + 5)
     if (relationId === streamingTable) return
     const local = localRelation(transaction, relationId)
-    const frame = transaction.log.reserve(subxid, end - start - 4, place)
+    const frame = transaction.log.reserve(subxid, 5, place, end - start - 9)
     frame[0] = bytes[start] as number
     frame.writeUInt32BE(local, 1)
-    bytes.copy(frame, 5, start + 9, end)
+    transaction.log.append(bytes, start + 9, end)
     transaction.rows += 1
     transaction.writtenRows[local] = (transaction.writtenRows[local] ?? 0) + 1
-    if (frame[0] !== MessageType.insert) transaction.changedRows[local] = (transaction.changedRows[local] ?? 0) + 1
+    if (bytes[start] !== MessageType.insert) transaction.changedRows[local] = (transaction.changedRows[local] ?? 0) + 1
     if (subxid !== transaction.xid) transaction.savepoints.add(subxid)
     const interval = Math.ceil(grownRows / (1 + Math.floor(transaction.savepoints.size / savepointsPerRow)))
     if (transaction.rows % interval === 0) events.onGrown(transaction)

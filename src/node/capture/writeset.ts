@@ -641,7 +641,7 @@ const buildChunked = async (transaction: StreamedTransaction, options: WritesetO
     // Deriving a statement's keys parses it, and a restored dump has thousands of statements.
     while (translator.placeStatement(at)) await pause()
     translator.message(message, at)
-    if (offset - paused < chunkBytes) continue
+    if (offset - paused < chunkBytes && out.byteLength < chunkBytes) continue
     paused = offset
     await pause()
   }

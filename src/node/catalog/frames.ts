@@ -6,6 +6,7 @@
  */
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
+import { Reassembler } from '../../wire/reassemble.ts'
 
 /** The number of bytes of a large writeset to process before yielding to the event loop. */
 const sliceBytes = 64 * 1024
@@ -47,35 +48,15 @@ export async function* slicesOf(chunks: AsyncIterable<Uint8Array>): AsyncGenerat
 export const createMessageJoiner = (
   onMessage: (message: Buffer) => void,
 ): { push(chunk: Uint8Array): void; end(): void } => {
-  let pending: Buffer[] = []
-  let pendingBytes = 0
-  let needBytes = 4
+  const messages = new Reassembler({
+    headerBytes: 4,
+    sizeAt: (bytes, at) => 4 + bytes.readUInt32BE(at),
+    onMessage: (bytes, start, end) => onMessage(bytes.subarray(start + 4, end)),
+  })
   return {
-    push(chunk) {
-      const view = Buffer.from(chunk.buffer, chunk.byteOffset, chunk.byteLength)
-      pendingBytes += view.length
-      if (pendingBytes < needBytes) {
-        // Copy the data, because the reader reuses the chunk's buffer.
-        pending.push(Buffer.from(view))
-        return
-      }
-      const bytes = pending.length === 0 ? view : Buffer.concat([...pending, view], pendingBytes)
-      let at = 0
-      needBytes = 4
-      while (bytes.length - at >= 4) {
-        const end = at + 4 + bytes.readUInt32BE(at)
-        if (end > bytes.length) {
-          needBytes = end - at
-          break
-        }
-        onMessage(bytes.subarray(at + 4, end))
-        at = end
-      }
-      pending = at < bytes.length ? [Buffer.from(bytes.subarray(at))] : []
-      pendingBytes = bytes.length - at
-    },
+    push: (chunk) => messages.push(Buffer.from(chunk.buffer, chunk.byteOffset, chunk.byteLength)),
     end() {
-      if (pendingBytes > 0) throw broken()
+      if (messages.isInsideMessage) throw broken()
     },
   }
 }

@@ -391,6 +391,7 @@ test('huge and deeply nested statements are classified, and the parser keeps wor
   const rows = Array.from({ length: 40_000 }, (_, i) => `(${i}, 'row ${i}')`).join(',')
   const huge = one(`insert into t values ${rows}`)
   assert.ok(huge.kind === 'write' && huge.opaque && !huge.retryable)
+  assert.equal(huge.catalogState, classifier.state, 'it need not be classified again')
   const members = Array.from({ length: 60_000 }, (_, i) => i).join(',')
   const read = one(`select * from t where a in (${members})`)
   assert.ok(read.kind === 'write' && read.returnsRows && !read.ddl)

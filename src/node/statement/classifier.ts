@@ -86,7 +86,7 @@ export function createStatementClassifier(options: ClassifierOptions): Statement
 
   function blankedQuery(text: string, blanked: Blanked, facts: SessionFacts): ClassifiedQuery {
     if (blanked.key === undefined) {
-      const huge = hugeStatement(text, blanked, catalogFacts)
+      const huge = hugeStatement(text, blanked, catalogFacts, state)
       return huge === undefined ? slow(text, facts) : single(huge)
     }
     const key = facts.temporaryObjects ? `\u0001${blanked.key}` : blanked.key
@@ -171,7 +171,12 @@ function wordStatement(text: string): ClassifiedQuery | undefined {
  * Classifies a single INSERT, UPDATE, DELETE or SELECT without parsing it, assuming the worst case. The lexer has shown
  * that it is one statement, and no other statement in the grammar starts with these words.
  */
-function hugeStatement(text: string, blanked: Blanked, facts: CatalogFacts): ClassifiedStatement | undefined {
+function hugeStatement(
+  text: string,
+  blanked: Blanked,
+  facts: CatalogFacts,
+  catalogState: number,
+): ClassifiedStatement | undefined {
   const { firstWord } = blanked
   // SELECT INTO is DDL, and only the parser can distinguish that INTO from a column of the same name.
   const read = firstWord === 'select' && !blanked.into
@@ -187,7 +192,7 @@ function hugeStatement(text: string, blanked: Blanked, facts: CatalogFacts): Cla
     opaque: true,
     mayLock: true,
     locksOnly: false,
-    catalogState: 0,
+    catalogState,
     returnsRows: read || blanked.returning,
     copyOut: false,
     truncateRestart: false,

@@ -5,6 +5,7 @@
  * @module
  */
 import { AllwriteError } from '../../core/errors.ts'
+import { Reassembler } from '../reassemble.ts'
 
 /** The maximum accepted message size on a replication connection: PostgreSQL's 1 GB allocation limit plus framing. */
 export const replicationMessageBytesMax = 0x4000_0000 + 1024
@@ -18,38 +19,16 @@ export type OnMessage = (type: number, bytes: Buffer, start: number, end: number
  * @throws AllwriteError protocol if a message length is invalid
  */
 export const createMessageSplitter = (onMessage: OnMessage): ((chunk: Buffer) => void) => {
-  let pending: Buffer[] = []
-  let pendingBytes = 0
-  let needBytes = 0
-  return (chunk) => {
-    let bytes = chunk
-    if (pendingBytes > 0) {
-      pending.push(chunk)
-      pendingBytes += chunk.length
-      if (pendingBytes < needBytes) return
-      bytes = Buffer.concat(pending, pendingBytes)
-      pending = []
-      pendingBytes = 0
-    }
-    let at = 0
-    while (bytes.length - at >= 5) {
+  const messages = new Reassembler({
+    headerBytes: 5,
+    sizeAt(bytes, at) {
       const length = bytes.readUInt32BE(at + 1)
-      if (length < 4 || length > replicationMessageBytesMax) {
-        throw new AllwriteError('protocol', `invalid message length ${length} on a replication connection`)
-      }
-      const end = at + 1 + length
-      if (end > bytes.length) break
-      onMessage(bytes[at] as number, bytes, at + 5, end)
-      at = end
-    }
-    if (at < bytes.length) {
-      // Copy the remainder: it may be a small part of a large chunk, and views must not outlive this call.
-      const rest = Buffer.from(bytes.subarray(at))
-      pending = [rest]
-      pendingBytes = rest.length
-      needBytes = rest.length >= 5 ? 1 + rest.readUInt32BE(1) : 5
-    }
-  }
+      if (length >= 4 && length <= replicationMessageBytesMax) return 1 + length
+      throw new AllwriteError('protocol', `invalid message length ${length} on a replication connection`)
+    },
+    onMessage: (bytes, start, end) => onMessage(bytes[start] as number, bytes, start + 5, end),
+  })
+  return (chunk) => messages.push(chunk)
 }
 
 /** Microseconds between the Unix and the PostgreSQL epoch (2000-01-01). */

@@ -28,7 +28,7 @@ const bench = (
     backendOf: (xid) =>
       options.unanswered === true
         ? Promise.withResolvers<number>().promise
-        : Promise.resolve(xid === transaction.xid ? writerPid : undefined),
+        : Promise.resolve(xid * 10),
     suspects: () => [writerPid, options.unseen ?? []].flat(),
     signal: (pid, name) => void signals.push(`${name} ${pid}`),
     isRunning: (pid) => pid !== marksPid,
@@ -100,6 +100,17 @@ test('a second large writer is paused while its rows are unseen behind the backl
   assert.equal(signals.at(-2), stop)
   brake.close()
   assert.equal(signals.at(-1), 'SIGCONT 72')
+})
+
+test('a second large writer is paused once its rows appear, without waiting for the first one’s next turn', async () => {
+  const { brake, transaction, seen, signals } = bench()
+  brake.grown(transaction)
+  await seen(stop)
+  brake.grown({ ...transaction, xid: 8 })
+  await seen('SIGSTOP 80')
+  assert.deepEqual(signals, [stop, 'SIGSTOP 80'])
+  brake.close()
+  assert.equal(signals.at(-1), 'SIGCONT 80')
 })
 
 test('a backend is not paused if decoding keeps up', async () => {

@@ -136,7 +136,7 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
   const backends = new WeakMap<StreamedTransaction, number | undefined>()
   let growth = Promise.withResolvers<void>()
   let opened: Promise<WalMarkers> | undefined
-  let stopped: readonly number[] = []
+  const stopped = new Set<number>()
   /** Whether any transaction has grown since the last check. */
   let grew = false
   /** The stream has shown all rows that were written before this time. While it reads one writer's backlog, another only seems idle. */
@@ -166,13 +166,16 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
     })
 
   const stop = (pids: readonly number[]): void => {
-    stopped = pids
-    for (const pid of pids) options.signal(pid, 'SIGSTOP')
+    for (const pid of pids) {
+      if (closed || stopped.has(pid)) continue
+      stopped.add(pid)
+      options.signal(pid, 'SIGSTOP')
+    }
   }
 
   const resume = (): void => {
     for (const pid of stopped) options.signal(pid, 'SIGCONT')
-    stopped = []
+    stopped.clear()
   }
 
   /**
@@ -182,6 +185,8 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
     for (let ms = 0; ms < stoppedMsMax; ms += lockedMsMax) {
       if (await within(read, lockedMsMax)) return true
       if (!(await within(written, 0)) && !options.isRunning(marks.pid)) return false
+      // Another writer may have appeared, or may have stopped waiting for a lock.
+      stop(writers())
     }
     return false
   }
@@ -191,7 +196,7 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
     resume()
     options.pause(ms)
     const unseen = isFarBehind ? options.suspects().filter((pid) => options.isRunning(pid)) : []
-    stop([...new Set([...writers(), ...unseen])])
+    stop([...writers(), ...unseen])
   }
 
   /** Limits the writers to the rate of decoding, until they write more slowly than that. */
@@ -199,7 +204,7 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
     try {
       stop(writers())
       let runMs = runMsMax
-      for (let idle = 0; idle < idleTicks && stopped.length > 0 && !closed;) {
+      for (let idle = 0; idle < idleTicks && stopped.size > 0 && !closed;) {
         grew = false
         const [mark, markedMs] = [marks.make(), options.now()]
         while (!closed && !(await passes(mark, marks)))
