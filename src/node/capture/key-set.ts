@@ -50,13 +50,13 @@ export class KeySet {
   readonly #tables = new Map<TableKey, TableState>()
   readonly #states: TableState[] = []
   /** Four words per key: hash high, hash low, tag (with `oneRow`), table number. */
-  #keys = new Uint32Array(initialKeys * 4)
+  #keys: Uint32Array = new Uint32Array(initialKeys * 4)
   #count = 0
   /**
    * An open-addressing hash table of key number + 1, with 0 for a free slot. Its size is at least twice the number of
    * keys.
    */
-  #places = new Int32Array(initialKeys * 4)
+  #places: Uint32Array = new Uint32Array(initialKeys * 4)
 
   /**
    * Adds the key of a row or of a coarse index, and the table's intention lock. The tag consists of the mode and flags.
@@ -109,10 +109,10 @@ export class KeySet {
   }
 
   #grow(): void {
-    const larger = new Uint32Array(this.#keys.length * 2)
+    const larger = allocateWords(this.#keys.length * 2)
     larger.set(this.#keys)
     this.#keys = larger
-    const places = new Int32Array(this.#places.length * 2)
+    const places = allocateWords(this.#places.length * 2).fill(0)
     for (let i = 0; i < this.#count; i++) {
       let at = larger[i * 4 + 1]! & (places.length - 1)
       while (places[at] !== 0) at = (at + 1) & (places.length - 1)
@@ -161,7 +161,7 @@ export class KeySet {
    * conflicting key is the one reported.
    */
   pack(last: { readonly hash: HashWords; readonly tag: number }): Uint8Array {
-    const packed = new DataView(new ArrayBuffer((this.#count + this.#states.length * 8 + 1) * keyBytes))
+    const packed = Buffer.allocUnsafe((this.#count + this.#states.length * 8 + 1) * keyBytes)
     let at = 0
     for (let i = 0; i < this.#count * 4; i += 4) {
       if (this.#states[this.#keys[i + 3]!]!.escalated) continue
@@ -171,15 +171,21 @@ export class KeySet {
     }
     for (const { key, tags } of this.#states)
       for (const tag of strongest(tags)) at = put(packed, at, key.hash[0]!, key.hash[1]!, tag)
-    return new Uint8Array(packed.buffer, 0, put(packed, at, last.hash[0]!, last.hash[1]!, last.tag))
+    return new Uint8Array(packed.buffer, packed.byteOffset, put(packed, at, last.hash[0]!, last.hash[1]!, last.tag))
   }
 }
 
+/** Takes uninitialized memory from the pool of small buffers, because an ArrayBuffer of its own costs more than a transaction's keys. */
+const allocateWords = (count: number): Uint32Array => {
+  const { buffer, byteOffset } = Buffer.allocUnsafe(count * Uint32Array.BYTES_PER_ELEMENT)
+  return new Uint32Array(buffer, byteOffset, count)
+}
+
 /** Writes a key and returns the offset of the next. */
-const put = (packed: DataView, at: number, high: number, low: number, tag: number): number => {
-  packed.setUint32(at, high)
-  packed.setUint32(at + 4, low)
-  packed.setUint8(at + 8, tag)
+const put = (packed: Buffer, at: number, high: number, low: number, tag: number): number => {
+  packed.writeUInt32BE(high, at)
+  packed.writeUInt32BE(low, at + 4)
+  packed[at + 8] = tag
   return at + keyBytes
 }
 
