@@ -6,10 +6,13 @@
  *   npm run build && node bench/production-path.mjs --systems baseline,allwrite
  *
  * The system `standbys` is a primary with two standbys behind PgBouncer. Every server syncs its WAL, and one standby must confirm each commit.
+ * `--chart FILE` draws the throughput at the last entry.
  */
+import { writeFileSync } from 'node:fs'
 import { cpus } from 'node:os'
 import { parseArgs } from 'node:util'
 import { enterTestBed, needsTestBed } from '../dist/testing/test-bed/network-namespaces.js'
+import { barChart } from './chart.mjs'
 import { formatLedgers, measureCosts, tableOf } from './ledger.mjs'
 import { median } from './median.mjs'
 import { measure } from './sysbench.mjs'
@@ -24,6 +27,7 @@ const { values: options } = parseArgs({
     clients: { type: 'string', default: '32' },
     time: { type: 'string', default: '8' },
     rounds: { type: 'string', default: '3' },
+    chart: { type: 'string' },
     warmup: { type: 'string', default: '20' },
   },
 })
@@ -59,12 +63,18 @@ const cellOf = (results, at, field, digits) => {
 }
 
 const rows = []
+/** By script. */
+const bars = new Map()
 try {
   for (const script of scripts) {
     for (const entry of options.entries.split(',')) {
       const results = await measureEntry(script, entry)
       const cells = (field, digits) => titles.map((_, at) => cellOf(results, at, field, digits))
       rows.push([script, entry, ...cells('ms', 2), ...cells('tps', 0)])
+      bars.set(
+        script,
+        titles.map((label, at) => ({ label, value: median(results[at].map(({ tps }) => tps)) })),
+      )
       const ledgers = new Map(titles.map((title, at) => [title, results[at].map(({ ledger }) => ledger)]))
       console.log(`${formatLedgers(`${script}, ${entry}`, ledgers)}\n`)
     }
@@ -78,3 +88,10 @@ console.log(
   `\nLatency of one client and throughput of ${clients}. In parentheses: Allwrite ÷ that system. Medians of ${options.rounds} rounds; ${cpus().length} × ${cpus()[0]?.model.trim()}.`,
   ...notes,
 )
+if (options.chart !== undefined) {
+  const groups = [...bars].map(([script, ofSystems]) => ({ title: `${script}, ${clients} clients`, bars: ofSystems }))
+  writeFileSync(
+    options.chart,
+    barChart(`Transactions per second: three simulated machines that share ${cpus().length} cores`, groups),
+  )
+}

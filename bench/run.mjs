@@ -2,17 +2,14 @@
 /**
  * Compares one plain PostgreSQL, an Allwrite cluster, a MariaDB Galera cluster and a primary with synchronous standbys
  * on this machine in one run. All use relaxed local durability and the same sysbench workloads. Prints a Markdown
- * table. With --write, also puts it into docs/performance.md. With --chart, draws it into an SVG file.
+ * table.
  *
- *   npm run build && node bench/run.mjs --time 20 --write
+ *   npm run build && node bench/run.mjs --time 20
  *
  * A system that cannot be measured is reported as "skipped: …", never silently omitted.
  */
-import { writeFileSync } from 'node:fs'
 import { cpus, release, totalmem } from 'node:os'
 import { parseArgs } from 'node:util'
-import { barChart } from './chart.mjs'
-import { writeSection } from './manual.mjs'
 import { median } from './median.mjs'
 import { startWarm, systems } from './systems.mjs'
 import { measureWorkload, supports } from './workloads.mjs'
@@ -32,17 +29,14 @@ const { values: options } = parseArgs({
     },
     nodes: { type: 'string', default: '4' },
     ports: { type: 'string', default: 'cluster' },
-    chart: { type: 'string' },
     tables: { type: 'string', default: '4' },
     'table-size': { type: 'string', default: '25000' },
-    write: { type: 'boolean', default: false },
     help: { type: 'boolean', default: false },
   },
 })
 if (options.help) {
   console.log(`node bench/run.mjs [--time 10] [--rounds 3] [--warmup 45] [--clients 8,32] [--scripts oltp_update_index,…]
   [--systems plain,baseline,allwrite,galera,standbys] [--nodes 4] [--ports cluster|nodes] [--tables 4] [--table-size 25000]
-  [--write] [--chart docs/throughput.svg]
 ALLWRITE_BASELINE names the bin/allwrite of another checkout, which is measured as "baseline".
 The scripts "tpcb", "reconnect_select", "reconnect_tpcb" and "reconnect_tenant" need pgbench.
 The system "no-batching" is this build without that optimization.
@@ -137,26 +131,5 @@ const about = [
   `"err/s" are transactions that ended with a conflict or deadlock and were retried by sysbench; they are not in the tps.`,
   ...notes,
 ].join('\n')
-const command = `node bench/run.mjs ${process.argv.slice(2).join(' ')}`.trim()
-const report = `## Throughput\n\n${table}\n\n${about}\n\nTo reproduce: \`${command}\`. Hot rows and a job queue: \`node bench/hot-rows.mjs\`.\n`
 
-console.log(report)
-if (options.write) writeSection(report)
-if (options.chart !== undefined) {
-  const shown = measuredNames.filter((name) => name !== 'baseline')
-  const complete = workloads.filter((workload) => shown.every((name) => results.get(name).has(keyOf(workload))))
-  const groups = complete.map((workload) => ({
-    title: `${workload.script}, ${workload.clients} clients${workload.one ? ' on one node' : ''}`,
-    bars: shown.map((name) => ({
-      label: systems[name].title,
-      value: median(
-        results
-          .get(name)
-          .get(keyOf(workload))
-          .map(({ tps }) => tps),
-      ),
-    })),
-  }))
-  const title = `Transactions per second: one server and clusters of ${nodes} nodes, all on ${processors.length} cores`
-  writeFileSync(options.chart, barChart(title, groups))
-}
+console.log(`${table}\n\n${about}`)
