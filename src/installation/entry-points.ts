@@ -16,6 +16,7 @@ export const entryPoints = {
   backup: 'main/backup.ts',
   replay: 'backup/replay/process.ts',
   'session-thread': 'node/clients/thread/worker.ts',
+  'parser-thread': 'node/clients/long-sql/worker.ts',
   'aws-thread': 'node/features/aws/worker/main.ts',
   'proxy-thread': 'proxy/threads/worker.ts',
   'demo-thread': 'console/demo/worker.ts',

@@ -60,6 +60,7 @@ export type {
   RejectedStatement,
   SubscriptionRequest,
 } from './statement/contract.ts'
+export { blankLiterals } from './statement/parse/lexer.ts'
 export { catalogWritePlan, isJournaled, planOf, type Plan } from './statement/plan.ts'
 export { runsOnlyBuiltins } from './statement/read-only-proof.ts'
 export type { StatementRule } from './statement/rules.ts'

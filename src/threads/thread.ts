@@ -27,7 +27,7 @@ export interface WorkerThread extends Thread {
 }
 
 /** A worker gets the stack of the main thread, so that both can handle the same depth of nesting. */
-const resourceLimits = { stackSizeMb: 1.15 }
+export const resourceLimits = { stackSizeMb: 1.15 }
 
 interface StartData {
   readonly end: LinkEnd

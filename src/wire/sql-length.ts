@@ -5,10 +5,13 @@
  */
 
 /**
- * The maximum number of characters passed to the agent's parser. It needs 0.1 s and 7 MB per million characters, and blocks its thread
- * meanwhile. A single SELECT, INSERT, UPDATE or DELETE does not need the parser, nor do values sent as parameters or through COPY.
+ * The maximum number of characters passed to the agent's parser. It needs up to a second per million characters.
+ * A single SELECT, INSERT, UPDATE or DELETE does not need the parser, nor do values sent as parameters or through COPY.
  */
 export const parsedTextMax = 8 * 1024 * 1024
+
+/** From this number of characters, the agent parses a client's SQL in another thread, so that its other clients need not wait. */
+export const longTextMin = 256 * 1024
 
 /**
  * Returns true if the agent will either refuse the SQL or run it as one query or DML statement. Searching such a text for other commands

@@ -49,6 +49,7 @@ import {
 import { BackendLost } from './backend/channel.ts'
 import { Consistency } from './transaction/consistency.ts'
 import { ClientGone } from './transaction/copy.ts'
+import { classifyAhead } from './requests/long-sql.ts'
 import { activityOf } from './core/activity.ts'
 import { Core } from './core/core.ts'
 import { Departure, surrenderLocks } from './departure.ts'
@@ -245,6 +246,8 @@ class ClientSession implements Session, FastPathHost {
     if (this.consistency.due) await this.consistency.beforeRequest(first)
     if (core.needsSafeguards) await core.restoreSafeguards().catch(ignoreAbort)
     if (this.#temporary.due) await this.#temporary.refresh()
+    const classifying = classifyAhead(core, first)
+    if (classifying) await classifying
     if (core.state === 'explicit' && core.schemaCheck.reloading) await core.schemaCheck.settled()
     // An abort can arrive during any of these waits. The request then reports it as a pending conflict.
     if (core.aborting && !core.hasLostImplicit) await core.aborted()

@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict'
 import { describe, test } from 'node:test'
-import { createStatementClassifier } from './classifier.ts'
+import { decode, encode } from '../../threads/values.ts'
+import { createStatementClassifier, needsLongParse } from './classifier.ts'
 import { sentText } from './sent-text.ts'
 import { fixtureContext, createTestClassifier } from './testing/fixtures.ts'
 import { statementRules } from '../features.ts'
@@ -277,6 +278,31 @@ for (const [kind, texts] of Object.entries(examples)) {
     }
   })
 }
+
+test('every classification can be copied from a parser thread', () => {
+  for (const text of Object.values(examples).flat()) {
+    const query = classifier.classify(text)
+    assert.deepEqual(decode(structuredClone(encode(query))), query, text)
+  }
+})
+
+test('a DO block may contain hundreds of thousands of words', () => {
+  assert.equal(one(`do $$ begin raise notice '${'word '.repeat(300_000)}'; end $$`).kind, 'write')
+})
+
+test('only SQL with a large parse tree needs a parser thread', () => {
+  const rows = Array.from({ length: 40_000 }, (_, i) => `(${i})`).join(',')
+  const literal = `'${'x'.repeat(300_000)}'`
+  const parsed = [`with t as (values ${rows}) table t`, `select into t from (values ${rows})`, `do ${literal}`]
+  const unparsed = [`insert into t values ${rows}`, `with t as (select ${literal}) table t`, 'explain select 1']
+  assert.deepEqual(
+    [parsed.map(needsLongParse), unparsed.map(needsLongParse)],
+    [
+      [true, true, true],
+      [false, false, false],
+    ],
+  )
+})
 
 test('every unsupported statement gets SQLSTATE 0A000 and a PostgreSQL-style message', () => {
   for (const text of examples['refused'] ?? []) {

@@ -5,7 +5,7 @@
  * @module
  */
 import { randomBytes as cryptoRandomBytes } from 'node:crypto'
-import { parsedTextMax } from '../../wire/sql-length.ts'
+import { longTextMin, parsedTextMax } from '../../wire/sql-length.ts'
 import { createClassificationCache } from './cache.ts'
 import { reachOfUnparsed } from './code/reach.ts'
 import { classifyStatement } from './classify.ts'
@@ -19,6 +19,8 @@ import type { StatementRule } from './rules.ts'
 
 export interface ClassifierOptions {
   readonly catalogFacts: CatalogFacts
+  /** The initial {@link StatementClassifier.state}. @default 0 */
+  readonly catalogState?: number
   readonly rules: readonly StatementRule[]
   /** The size limit of the classification cache, in estimated bytes. */
   readonly cacheBytesMax: number
@@ -66,7 +68,7 @@ export function createStatementClassifier(options: ClassifierOptions): Statement
     return false
   }
   let catalogFacts = options.catalogFacts
-  let state = 0
+  let state = options.catalogState ?? 0
 
   function classify(text: string, facts: SessionFacts = freshSession): ClassifiedQuery {
     if (!facts.standardConformingStrings && text.includes('\\')) return single(backslashRefused(text))
@@ -143,6 +145,19 @@ export function createStatementClassifier(options: ClassifierOptions): Statement
   }
 }
 
+/** Returns true if the classification of this SQL would block the thread for long, because it needs a large parse tree. */
+export function needsLongParse(text: string): boolean {
+  if (text.length < longTextMin || text.length > parsedTextMax) return false
+  const blanked = blankLiterals(text, parsedQueryMax)
+  return (
+    blanked === undefined || !blankable.has(blanked.firstWord) || (blanked.key === undefined && !needsNoParser(blanked))
+  )
+}
+
+/** SELECT INTO is DDL, and only the parser can distinguish that INTO from a column of the same name. */
+const needsNoParser = ({ firstWord, into }: Blanked): boolean =>
+  firstWord === 'select' ? !into : firstWord === 'insert' || firstWord === 'update' || firstWord === 'delete'
+
 function single(statement: ClassifiedStatement): ClassifiedQuery {
   return { statements: [statement] }
 }
@@ -178,9 +193,7 @@ function hugeStatement(
   catalogState: number,
 ): ClassifiedStatement | undefined {
   const { firstWord } = blanked
-  // SELECT INTO is DDL, and only the parser can distinguish that INTO from a column of the same name.
-  const read = firstWord === 'select' && !blanked.into
-  if (!read && firstWord !== 'insert' && firstWord !== 'update' && firstWord !== 'delete') return undefined
+  if (!needsNoParser(blanked)) return undefined
   return {
     kind: 'write',
     text,
@@ -193,7 +206,7 @@ function hugeStatement(
     mayLock: true,
     locksOnly: false,
     catalogState,
-    returnsRows: read || blanked.returning,
+    returnsRows: firstWord === 'select' || blanked.returning,
     copyOut: false,
     truncateRestart: false,
     createsTemp: false,

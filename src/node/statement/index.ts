@@ -43,7 +43,7 @@ export type {
   TransactionModes,
   WriteStatement,
 } from './contract.ts'
-export { createStatementClassifier, freshSession } from './classifier.ts'
+export { createStatementClassifier, freshSession, needsLongParse } from './classifier.ts'
 export type { ClassifierOptions, StatementClassifier } from './classifier.ts'
 export { createContextReader, loadBuiltins, loadCatalogFacts, emptyCatalogFacts } from './context.ts'
 export type { ContextQuery } from './context.ts'

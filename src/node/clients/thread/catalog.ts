@@ -14,9 +14,11 @@ import type { CatalogLookup, CatalogSummary, DatabaseService } from '../protocol
 
 /** The limit on the total length of the cached questions. */
 const cachedCharactersMax = 512 * 1024
+/** The analysis of a larger parse tree would stall the main thread, so its query counts as opaque. */
+const treeCharactersMax = 4 * 1024 * 1024
 
 export const createCatalogFacts = (
-  service: Remote<DatabaseService>,
+  service: Remote<Pick<DatabaseService, 'lookUp' | 'effectsOf'>>,
   summary: CatalogSummary,
 ): Required<CatalogFacts> => {
   const known = new LRUCache<string, boolean>({ maxSize: cachedCharactersMax, sizeCalculation: (_, key) => key.length })
@@ -46,6 +48,9 @@ export const createCatalogFacts = (
     mayChangeSession: (name) => lookUp('mayChangeSession', name),
     runsGivenSql: (name) => lookUp('runsGivenSql', name),
     mayTakeLocks: (name) => lookUp('mayTakeLocks', name),
-    effectsOf: (query) => service.callSync('effectsOf', JSON.stringify(query)),
+    effectsOf(query) {
+      const json = JSON.stringify(query)
+      return json.length > treeCharactersMax ? undefined : service.callSync('effectsOf', json)
+    },
   }
 }

@@ -110,6 +110,9 @@ const optionsOf = (
     pidOffset: options.pidOffset,
     binding: start.reader ? 'reader' : start.epoch === undefined ? undefined : 'pinned',
     classify: start.reader ? (text, facts) => restrictForReader(classify(text, facts)) : classify,
+    classifyLong: start.reader
+      ? (text, facts) => database.classifyLong(text, facts)?.then(restrictForReader)
+      : database.classifyLong,
     catalogState: () => classifier.state,
     schemaChangedAt: () => database.numbers.get('schemaChangedAt'),
     catalogFacts: () => classifier.catalogFacts,

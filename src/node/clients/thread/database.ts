@@ -12,10 +12,18 @@ import { openSessionReservations } from '../../reservations/session.ts'
 import type { FunctionOids } from '../../session/backend/functions.ts'
 import { BatchQueues } from '../../session/batching/queue.ts'
 import { createBatchableTables } from '../../session/batching/tables.ts'
-import { createStatementClassifier, emptyCatalogFacts, type StatementClassifier } from '../../statement/index.ts'
+import type { ClassifiedQuery, SessionFacts } from '../../statement/contract.ts'
+import {
+  createStatementClassifier,
+  emptyCatalogFacts,
+  needsLongParse,
+  type StatementClassifier,
+} from '../../statement/index.ts'
 import type { NodeLog } from '../../status.ts'
 import { soleHook } from '../../util/hooks.ts'
 import { openDatabaseNumbers, type DatabaseNumbers } from '../../util/shared-state.ts'
+import type { ParserThread } from '../long-sql/parser-thread.ts'
+import type { CatalogService, Job } from '../long-sql/protocol.ts'
 import {
   featureServiceName,
   type DatabaseControl,
@@ -38,6 +46,7 @@ export interface ThreadContext {
   readonly view: NodeView
   readonly secrets: () => ClusterSecrets
   readonly log: NodeLog
+  readonly parser: ParserThread
   /** The open databases in which this thread has had a session. */
   readonly databases: Map<number, ThreadDatabase>
 }
@@ -46,6 +55,8 @@ export interface ThreadDatabase {
   readonly service: Remote<DatabaseService>
   readonly numbers: DatabaseNumbers
   readonly classifier: StatementClassifier
+  /** Returns undefined if the classifier would not take long. */
+  readonly classifyLong: (text: string, facts: SessionFacts) => Promise<ClassifiedQuery> | undefined
   readonly hasDeferrable: () => boolean
   readonly watchCatalog: (onChange: () => void) => () => void
   readonly functions: FunctionOids
@@ -75,6 +86,18 @@ const cacheFunctionOids = (service: Remote<DatabaseService>): FunctionOids => {
     if (overloads === undefined) oids.set(name, (overloads = []))
     return (overloads[argumentCount] ??= service.callSync('functionOid', name, argumentCount))
   }
+}
+
+const classifyIn = (
+  parser: ParserThread,
+  service: Remote<DatabaseService>,
+  version: () => Pick<Job, 'summary' | 'catalogState'>,
+): ThreadDatabase['classifyLong'] => {
+  const catalog: CatalogService = {
+    lookUp: (...args) => service.callSync('lookUp', ...args),
+    effectsOf: (query) => service.callSync('effectsOf', query),
+  }
+  return (text, facts) => (needsLongParse(text) ? parser.classify({ text, facts, ...version() }, catalog) : undefined)
 }
 
 export const openThreadDatabase = (context: ThreadContext, id: number, name: string): ThreadDatabase => {
@@ -128,6 +151,7 @@ export const openThreadDatabase = (context: ThreadContext, id: number, name: str
     service,
     numbers,
     classifier,
+    classifyLong: classifyIn(context.parser, service, () => ({ summary, catalogState: classifier.state })),
     hasDeferrable: () => summary.hasDeferrable,
     watchCatalog(onChange) {
       watchers.add(onChange)

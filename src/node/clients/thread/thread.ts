@@ -25,6 +25,7 @@ import { createCancelRegistry } from '../login/cancel.ts'
 import { createLogins } from '../login/logins.ts'
 import { createTickets } from '../login/tickets.ts'
 import { names, type NodeService, type ThreadControl, type ThreadOptions } from '../protocol.ts'
+import { ParserThread } from '../long-sql/parser-thread.ts'
 import { runConnection } from './connection.ts'
 import type { ThreadContext } from './database.ts'
 import { NodeView } from './node-view.ts'
@@ -46,7 +47,8 @@ export const startSessionThread = async (
   const numbers = openNodeNumbers(options.memory)
   const view = new NodeView(node, numbers)
   const secrets = (): ClusterSecrets => node.callSync('secrets')
-  const context: ThreadContext = { options, link, node, view, secrets, log, databases: new Map() }
+  const parser = new ParserThread()
+  const context: ThreadContext = { options, link, node, view, secrets, log, parser, databases: new Map() }
   const keys = proxyKeys(secrets)
   const hba = await openHbaSource(options.hbaFile)
   const cancels = createCancelRegistry(options.node, (pid, secret) => node.call('cancel', pid, secret), options)

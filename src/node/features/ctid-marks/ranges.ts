@@ -5,6 +5,7 @@
  * @module
  */
 import {
+  blankLiterals,
   names,
   parse,
   some,
@@ -21,7 +22,9 @@ const isRange = ({ name, lexpr, rexpr }: Tree): boolean =>
   /^[<>]=?$|BETWEEN/.test(names(name).at(-1) ?? '') && isCtid(lexpr) !== isCtid(rexpr)
 
 function hasRange({ text }: ClassifiedStatement): boolean {
-  const parsed = /ctid/i.test(text) ? parse(text) : undefined
+  if (!/ctid/i.test(text)) return false
+  // Megabytes of literals may contain these letters by chance, and would take seconds to parse.
+  const parsed = /ctid/i.test(blankLiterals(text)?.key ?? text) ? parse(text) : undefined
   return parsed?.kind === 'statements' && some(parsed.pieces[0]?.node, (node) => isRange(tree(node['A_Expr'])))
 }
 

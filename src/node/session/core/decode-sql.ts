@@ -5,8 +5,9 @@
  */
 import { isAscii, isUtf8 } from 'node:buffer'
 import { clientOnlyEncodings, type TextEncoding } from '../../../wire/pgwire/messages.ts'
+import type { Request } from './request.ts'
 import type { SessionOptions } from './session-options.ts'
-import type { ClassifiedStatement, ReadOnlyStatement, WriteStatement } from '../../statement/contract.ts'
+import type { ClassifiedStatement, ReadOnlyStatement, SessionFacts, WriteStatement } from '../../statement/contract.ts'
 
 /** The longest SQL string that the agent can inspect, in bytes. It is below V8's maximum string length. */
 const statementBytesMax = 256 * 1024 * 1024
@@ -14,6 +15,7 @@ const statementBytesMax = 256 * 1024 * 1024
 /** The session's state on which a classification depends. Implemented in core.ts. */
 export interface ClassifyingSession {
   readonly options: Pick<SessionOptions, 'classify' | 'catalogState' | 'catalogFacts'>
+  readonly request: Pick<Request, 'longSql'>
   readonly encoding: TextEncoding
   readonly clientEncoding: string
   readonly standardStrings: boolean
@@ -75,9 +77,19 @@ export function reclassify(
   return classified(core, statement.text)
 }
 
+export const factsOf = (core: ClassifyingSession): SessionFacts => ({
+  standardConformingStrings: core.standardStrings,
+  temporaryObjects: core.temporaryObjects,
+})
+
+/** Identifies everything other than the text on which a classification depends. */
+export const scopeOf = (core: ClassifyingSession): string =>
+  JSON.stringify([core.options.catalogState(), factsOf(core)])
+
 function classified(core: ClassifyingSession, text: string): readonly ClassifiedStatement[] {
-  const facts = { standardConformingStrings: core.standardStrings, temporaryObjects: core.temporaryObjects }
-  return core.options.classify(text, facts).statements
+  const known = core.request.longSql?.get(text)
+  if (known !== undefined && known.scope === scopeOf(core)) return known.statements
+  return core.options.classify(text, factsOf(core)).statements
 }
 
 function refusedText(what: string, sqlState: '0A000' | '54001'): DecodedSql {

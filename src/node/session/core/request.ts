@@ -8,6 +8,7 @@ import type { AgentWait } from '../../../core/activity/load.ts'
 import type { AllwriteError } from '../../../core/errors.ts'
 import type { Position } from '../../../core/ids.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
+import type { ClassifiedQuery } from '../../statement/contract.ts'
 import type { SessionLockChanges } from './session-locks.ts'
 import type { Transaction } from './state.ts'
 
@@ -52,6 +53,8 @@ export class Request {
   sessionLocks: SessionLockChanges | undefined
   /** The target of its last call to an external service that must not be repeated. */
   externalCall: string | undefined
+  /** The classifications of its latest long SQL string, by text (requests/long-sql.ts). */
+  longSql: Map<string, ClassifiedQuery & { readonly scope: string }> | undefined
   /** Called when the client has been sent the response, or the session's final error. */
   onAnswered: (() => void) | undefined
 

@@ -120,6 +120,8 @@ export interface SessionOptions {
   readonly binding?: Binding['kind'] | undefined
   /** Classifies a SQL string. Pure and cached, and called once per statement. */
   readonly classify: (text: string, facts: SessionFacts) => ClassifiedQuery
+  /** Does the same in another thread. Returns undefined if `classify` would not take long. */
+  readonly classifyLong?: (text: string, facts: SessionFacts) => Promise<ClassifiedQuery> | undefined
   /** Returns the catalog version that `classify` uses. It increases with each change. */
   readonly catalogState: () => number
   /** Returns the position of the last DDL in this database, or 0 if there has been none since the agent started. */

@@ -53,6 +53,7 @@ import {
 import { recordPlanningEffects } from '../transaction/effects.ts'
 import { statementOfPortal, withParameterTypes } from '../core/bound-statement.ts'
 import { decodeAndClassify, dependsOnSettings, isEncodable } from '../core/decode-sql.ts'
+import { classifyAhead } from './long-sql.ts'
 import { runRequest, done, type RequestResult } from '../transaction/retry.ts'
 import type { UnnamedStatement } from '../protocol/names.ts'
 import { Segment, type ParsedNames } from '../transaction/segment.ts'
@@ -151,6 +152,8 @@ class BatchRequest extends Execution {
         core.out.flush()
         continue
       }
+      const classifying = classifyAhead(core, frame)
+      if (classifying) await classifying
       if (core.needsSafeguards) await core.restoreSafeguards()
       const catchingUp = readsData(frame) && core.beforeStatement()
       if (catchingUp) await catchingUp

@@ -7,6 +7,7 @@ import { setImmediate as nextTurn } from 'node:timers/promises'
 import { typeByte } from '../../../wire/pgwire/frames.ts'
 import { readBind, readExecute, readParse, readQuery, readTarget } from '../../../wire/pgwire/messages.ts'
 import { ClientGone } from './copy.ts'
+import { longTextMin } from '../../../wire/sql-length.ts'
 import { decodeAndClassify } from '../core/decode-sql.ts'
 import type { Core } from '../core/core.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
@@ -72,6 +73,8 @@ export function statementKindOf(
 /** Returns the statement of the request that begins with `first`, if all of the request has arrived and it has only one. */
 export function onlyStatementOf(core: Core, first: ClientFrame): ClassifiedStatement | undefined {
   const only = (sql: Buffer): ClassifiedStatement | undefined => {
+    // The classification of a long string may not be ready yet.
+    if (sql.length >= longTextMin) return undefined
     const { statements } = decodeAndClassify(core, sql)
     return statements.length === 1 ? statements[0] : undefined
   }

@@ -51,7 +51,7 @@ export function readProceduralBody(signature: string, source: string): FunctionB
       return true
     if (node['PLpgSQL_expr'] === undefined) return false
     const found = queriesOf(asQuery(tree(node['PLpgSQL_expr'])))
-    queries.push(...(found ?? []))
+    for (const query of found ?? []) queries.push(query)
     return found?.length !== 1
   })
   return isUnknown ? undefined : queries

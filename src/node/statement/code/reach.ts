@@ -87,7 +87,7 @@ function summarizeStatement(statement: Tree, facts: CatalogFacts): CodeSummary {
       const { defname, arg } = tree(tree(option)['DefElem'])
       const value = text(tree(tree(arg)['String'])['sval']) ?? ''
       const code = summarizeSource(value)
-      found.push(...code.names)
+      for (const name of code.names) found.push(name)
       actsOutside ||= defname === 'language' ? value !== 'plpgsql' : code.actsOutside
       takesLocks ||= code.takesLocks
       skipsWrites ||= code.skipsWrites
