@@ -59,12 +59,12 @@ const sample = (processes) =>
   )
 
 /**
- * Runs a script once. The measurement omits the first second and the last two, which excludes logins.
+ * Runs a script once. The measurement omits the first third, in which new sessions are slow, and the last two seconds.
  * @param {{ rate?: number }} [how] see `measure` in sysbench.mjs
  * @returns {Promise<{ ledger: Ledger, tps: number }>}
  */
 export const measureCosts = async ({ targets, processes }, script, clients, seconds, size, how) => {
-  const [first, last] = [1, seconds - 2]
+  const [first, last] = [Math.floor(seconds / 3), seconds - 2]
   const isGenerator = ({ command }) =>
     command.startsWith('sysbench ') && targets.some(({ port }) => command.includes(`-port=${port} `))
   let [watched, before, after] = [[], new Map(), new Map()]

@@ -25,7 +25,7 @@ const { values: options } = parseArgs({
     scripts: { type: 'string', default: 'oltp_point_select,oltp_write_only,oltp_read_write' },
     entries: { type: 'string', default: entries.join() },
     clients: { type: 'string', default: '32' },
-    time: { type: 'string', default: '8' },
+    time: { type: 'string', default: '24' },
     rounds: { type: 'string', default: '3' },
     chart: { type: 'string' },
     warmup: { type: 'string', default: '20' },
@@ -48,8 +48,9 @@ const measureEntry = async (script, entry) => {
   const results = entered.map(() => [])
   for (let round = 0; round < Number(options.rounds); round++) {
     for (const [at, system] of entered.entries()) {
-      const alone = await measure(system.targets, script, 1, Math.ceil(seconds / 2), size)
-      results[at].push({ ms: 1000 / alone.tps, ...(await measureCosts(system, script, clients, seconds, size)) })
+      const loaded = await measureCosts(system, script, clients, seconds, size)
+      const alone = await measure(system.targets, script, 1, Math.ceil(seconds / 4), size)
+      results[at].push({ ms: 1000 / alone.tps, ...loaded })
     }
   }
   return results
