@@ -26,9 +26,7 @@ const bench = (
   const brake = createWriteThrottle({
     open: () => Promise.resolve({ make, pid: marksPid }),
     backendOf: (xid) =>
-      options.unanswered === true
-        ? Promise.withResolvers<number>().promise
-        : Promise.resolve(xid * 10),
+      options.unanswered === true ? Promise.withResolvers<number>().promise : Promise.resolve(xid * 10),
     suspects: () => [writerPid, options.unseen ?? []].flat(),
     signal: (pid, name) => void signals.push(`${name} ${pid}`),
     isRunning: (pid) => pid !== marksPid,
