@@ -82,9 +82,15 @@ export const openSessionRanges = (host: ThreadHost): SessionSequences => {
       const names = all.filter((name) => find(name, scope) === undefined)
       if (names.length === 0 && numbers.get('switches') === 0) return true
       const shared = await main.call('bring', names, path, retryable)
-      if (shared !== undefined && generation === preparedIn)
-        for (const name of names) prepared.set(`${scope}\0${name}`, { shared, reportedMs: performance.now() })
-      return shared !== undefined
+      if (shared === undefined) return false
+      // A name must report only its own sequences. Otherwise, inserts into one table would prevent the claim of another's.
+      const isAmbiguous = shared.length > 0 && names.length > 1
+      for (const name of names) {
+        const own = isAmbiguous ? await main.call('bring', [name], path, retryable) : shared
+        if (own !== undefined && generation === preparedIn)
+          prepared.set(`${scope}\0${name}`, { shared: own, reportedMs: performance.now() })
+      }
+      return true
     },
     switchedMs: () => numbers.get('switchedUs') / 1000,
     exhausted: (error) => main.call('exhausted', error),
