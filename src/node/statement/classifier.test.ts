@@ -432,6 +432,10 @@ test('huge and deeply nested statements are classified, and the parser keeps wor
   }
 })
 
+test('a sum of 4,000 terms is accepted, as it is by PostgreSQL', () => {
+  assert.notEqual(one(`select ${'1+'.repeat(3_999)}1`).kind, 'refused')
+})
+
 test('an unnamed index gets the name that PostgreSQL would choose (ChooseIndexColumnNames)', () => {
   const columns = (elements: string): unknown => {
     const [only] = classifier.classify(`create index concurrently on t (${elements})`).statements
