@@ -1,5 +1,6 @@
 // test:full only: too slow for every commit.
 import assert from 'node:assert/strict'
+import { hash } from 'node:crypto'
 import { after, before, test } from 'node:test'
 import type { Client } from 'pg'
 import { startTestServer, type TestServer } from '../server/testing/server.ts'
@@ -93,4 +94,23 @@ test('pg_prepared_statements hides the agent’s statements', async () => {
   const { rows } = await own.query('SELECT name FROM pg_prepared_statements')
   await own.end()
   assert.deepEqual(rows, [{ name: 'allwritten' }])
+})
+
+test('a definition that an older build has left in a TOAST table moves into its row, unchanged', async () => {
+  const codes = Array.from({ length: 250 }, (_, at) => `'${hash('md5', String(at)).slice(0, 8)}'`).join()
+  await client.query(
+    `UPDATE pg_attribute SET attstorage = 'x' WHERE attrelid = 'pg_constraint'::regclass AND attstorage = 'm'`,
+  )
+  await client.query(`CREATE TABLE coded (code text CONSTRAINT is_known CHECK (code IN (${codes})))`)
+  const read = async () => {
+    const { rows } = await client.query<{ toasted: boolean; text: string }>(
+      `SELECT pg_column_toast_chunk_id(conbin) IS NOT NULL AS toasted, pg_get_constraintdef(oid) AS text
+         FROM pg_constraint WHERE conname = 'is_known'`,
+    )
+    return rows[0]
+  }
+  const old = await read()
+  assert.equal(old?.toasted, true)
+  await installSchema(client, features, { agentSecret: 'a later build' })
+  assert.deepEqual(await read(), { ...old, toasted: false })
 })

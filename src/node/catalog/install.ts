@@ -195,6 +195,7 @@ export const installSchema = async (
     sqlFile('catalog/sql/identifier-quoting.sql'),
     // Late, because it locks catalogs that every backend reads.
     sqlFile('catalog/sql/capture/catalog-guards.sql'),
+    sqlFile('catalog/sql/capture/inline-definitions.sql'),
     sqlFile('catalog/migrations/obsolete-functions.sql'),
     `SELECT allwrite.settle_triggers(oid) FROM pg_class WHERE relnamespace = 'allwrite'::regnamespace AND relkind = 'r' AND relpersistence = 'p'`,
     ...storeHash('allwrite.secret', permanentSecret(options)),

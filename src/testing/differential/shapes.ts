@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { hash } from 'node:crypto'
 import { setLocalZone } from './fixtures.ts'
 import type { Column, Context, Generator, Table } from './model.ts'
 import { arraysOf, isOrdered, oneOf, samples, type Samples } from './values.ts'
@@ -256,6 +257,13 @@ export const traits: Shapes = {
       afterRows: ['ALTER DOMAIN positive ADD CONSTRAINT unchecked CHECK (VALUE <> 11) NOT VALID'],
     }),
     fits: ({ has }) => !has('domain') && !has('composite-key') && !has('backtrack'),
+  },
+  'large-check': {
+    make() {
+      // PostgreSQL would move a definition of this size to a TOAST table.
+      const codes = Array.from({ length: 250 }, (_, at) => `'${hash('md5', String(at)).slice(0, 8)}'`)
+      return { constraints: [`CONSTRAINT a_large CHECK (n::text NOT IN (${codes.join(', ')}))`] }
+    },
   },
   'check-by-setting': {
     make: ({ use }) => ({ constraints: [`CHECK (${use('shifted')}(id) > id)`], settings: ['SET app.shift = 5'] }),

@@ -109,20 +109,28 @@ export const cancelTimeoutError = (): AllwriteError =>
   )
 
 /** Returns the error for a row that logical decoding has failed on. Usually it does not fit into a single replication message. */
-export const unreadableRowError = ({ message }: Error): AllwriteError =>
-  message.includes('speculative insertion')
-    ? new AllwriteError(
-        'unsupported',
-        'cannot replicate ON CONFLICT on a table whose index calls a function that writes',
-        {
-          detail: `The server cannot decode the row: ${message}`,
-          hint: 'Move the write from the function of the index to a trigger.',
-        },
-      )
-    : new AllwriteError('too_large', 'row is too large to replicate', {
-        detail: `The server cannot send it to other nodes: ${message}`,
-        hint: 'A row is limited to 1 GB in text format, in which bytea values double in size. Split the value across several rows.',
-      })
+export function unreadableRowError({ message }: Error): AllwriteError {
+  const detail = `The server cannot decode the row: ${message}`
+  if (message.includes('speculative insertion'))
+    return new AllwriteError(
+      'unsupported',
+      'cannot replicate ON CONFLICT on a table whose index calls a function that writes',
+      {
+        detail,
+        hint: 'Move the write from the function of the index to a trigger.',
+      },
+    )
+  // See catalog/sql/capture/inline-definitions.sql.
+  if (message.includes('call during logical decoding'))
+    return new AllwriteError('unsupported', 'cannot replicate a row that depends on a very large definition', {
+      detail,
+      hint: 'Shorten the constraints, defaults, policies, rules and triggers of the table. Store the name of a long, overloaded function as text.',
+    })
+  return new AllwriteError('too_large', 'row is too large to replicate', {
+    detail: `The server cannot send it to other nodes: ${message}`,
+    hint: 'A row is limited to 1 GB in text format, in which bytea values double in size. Split the value across several rows.',
+  })
+}
 
 /** Returns the error for a node that stopped between a transaction's submission and its outcome. */
 export const outcomeUnknownError = (): AllwriteError =>

@@ -342,6 +342,7 @@ BEGIN
     RAISE EXCEPTION 'column % is not supported in a cluster', allwrite.unreadable_column(relations) USING ERRCODE = '0A000',
       HINT = 'Values of this type are not valid on other nodes. Store them as text, or use a temporary table.';
   END IF;
+  PERFORM allwrite.reject_large_definitions(relations);
   -- Other nodes replay the command in a context where PostgreSQL forbids setting a role, even in a function's SET
   -- clause.
   IF split_part(tag, ' ', 2) IN ('FUNCTION', 'PROCEDURE', 'ROUTINE') AND EXISTS (
