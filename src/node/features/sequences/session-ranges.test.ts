@@ -9,6 +9,7 @@ import { openSessionRanges, rangeNumbers } from './session-ranges.ts'
 const open = (context: TestContext) => {
   const numbers = new SharedNumbers(rangeNumbers)
   const clock = { nowMs: 0 }
+  const catalog = { state: 1 }
   context.mock.method(performance, 'now', () => clock.nowMs)
   let calls: string[] = []
   const main = {
@@ -18,7 +19,7 @@ const open = (context: TestContext) => {
       return Promise.resolve(names.includes('orders') ? ['orders_id_seq'] : [])
     },
   }
-  const ranges = openSessionRanges({ remote: () => main, catalogState: () => 0 } as unknown as ThreadHost)
+  const ranges = openSessionRanges({ remote: () => main, catalogState: () => catalog.state } as unknown as ThreadHost)
   /** Returns the calls to the main thread that the INSERT causes. */
   const insertInto = async (table: string): Promise<string[]> => {
     const statement = { kind: 'write', text: `insert into ${table} values (default)` } as unknown as ClassifiedStatement
@@ -26,7 +27,7 @@ const open = (context: TestContext) => {
     if (ranges.wants(statement, 'public')) assert.ok(await ranges.bring([statement], 'public', true))
     return calls
   }
-  return { numbers, clock, insertInto }
+  return { numbers, clock, catalog, insertInto }
 }
 
 test('a shared sequence is looked up once, and then only reported at intervals', async (context) => {
@@ -46,9 +47,11 @@ test('an INSERT does not report the sequence of another table whose INSERT has a
   assert.deepEqual(await insertInto('notes'), [])
 })
 
-test('after a sequence has changed, its table is looked up again', async (context) => {
-  const { numbers, insertInto } = open(context)
+test('after a change of a sequence or of the schema, a table is looked up again', async (context) => {
+  const { numbers, catalog, insertInto } = open(context)
   await insertInto('orders')
   numbers.add('generation', 1)
+  assert.ok((await insertInto('orders')).includes('bring orders'))
+  catalog.state += 1
   assert.ok((await insertInto('orders')).includes('bring orders'))
 })

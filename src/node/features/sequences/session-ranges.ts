@@ -7,7 +7,7 @@
 import { SharedNumbers } from '../../../threads/shared-numbers.ts'
 import { serviceKey, type ThreadHost } from '../../feature-api.ts'
 import { namesMax, type ActiveRanges } from './active-range.ts'
-import { findAllocatingNames, mayScanSequences } from './allocation-scan.ts'
+import { findAllocatingNames } from './allocation-scan.ts'
 import { reportEveryMs } from './claims.ts'
 import type { SessionSequences } from './session.ts'
 
@@ -42,13 +42,12 @@ export const rangesService = serviceKey<RangesService>('sequences')
 export const openSessionRanges = (host: ThreadHost): SessionSequences => {
   const main = host.remote(rangesService)
   const numbers = new SharedNumbers(rangeNumbers, main.callSync('memory'))
-  /** By search_path and name. The entries hold until the generation changes. */
+  /** By catalog state, search_path and name. The entries hold until the generation changes. */
   const prepared = new Map<string, Prepared>()
   let preparedIn = 0
 
-  /** A new view or function may select from a sequence. */
-  const scopeOf = (statements: Parameters<SessionSequences['bring']>[0], path: string): string =>
-    statements.some(mayScanSequences) ? `${host.catalogState()}\0${path}` : path
+  /** After DDL, a name may lead to other sequences. */
+  const scopeOf = (path: string): string => `${host.catalogState()}\0${path}`
 
   const find = (name: string, scope: string): Prepared | undefined => {
     const generation = numbers.get('generation')
@@ -71,11 +70,11 @@ export const openSessionRanges = (host: ThreadHost): SessionSequences => {
     wants(statement, path) {
       const names = findAllocatingNames(statement)
       if (names.length === 0) return false
-      const scope = scopeOf([statement], path)
+      const scope = scopeOf(path)
       return numbers.get('switches') > 0 || names.some((name) => needsCall(name, scope))
     },
     async bring(statements, path, retryable) {
-      const [all, scope] = [[...new Set(statements.flatMap(findAllocatingNames))], scopeOf(statements, path)]
+      const [all, scope] = [[...new Set(statements.flatMap(findAllocatingNames))], scopeOf(path)]
       const due = all.flatMap((name) => find(name, scope) ?? []).filter(isDue)
       if (due.length > 0) await report(due)
       const generation = numbers.get('generation')
