@@ -53,12 +53,21 @@ const sizeSql = 'SELECT rows::text, analyzed::text FROM allwrite.table_size($1, 
 /** Matches a function that may create a table. */
 const createsTableSql = `SELECT 1 FROM pg_proc WHERE proname = $1 AND prosrc ~* '\\mcreate\\s+table\\M'`
 
-/** Returns the schemas of a search_path, as far as a prediction needs them. */
-export const schemasIn = (searchPath: string, { options }: SessionHandle): readonly string[] =>
-  searchPath
+/**
+ * Reads the isolation level, and the schemas of the search_path as far as a prediction needs them. The server reports the path by the
+ * end of the round trip. SHOW would fail if the client's encoding lacked one of its characters.
+ */
+export async function readLevelAndPath(
+  session: SessionHandle,
+): Promise<{ level: RoundTripResult; path: readonly string[] }> {
+  const level = await session.show('transaction_isolation')
+  const path = Buffer.from(session.settings.reported.get('search_path') ?? '', 'latin1')
+    .toString(session.encoding)
     .split(',')
     .map((one) => one.trim().replaceAll('"', ''))
-    .map((schema) => (schema === '$user' ? (options.user ?? '') : schema))
+    .map((schema) => (schema === '$user' ? (session.options.user ?? '') : schema))
+  return { level, path }
+}
 
 const nameOf = ({ schema, name }: QualifiedName): QualifiedName => ({ schema, name })
 
@@ -123,13 +132,8 @@ export const createPredictor = ({ tablesNamed, query: ask, now }: PredictionOpti
       )
     },
     async predict(statement, session) {
-      const [level, searchPath] = await Promise.all([
-        session.show('transaction_isolation'),
-        session.show('search_path'),
-      ])
+      const { level, path } = await readLevelAndPath(session)
       if (level.error) return level
-      if (searchPath.error) return searchPath
-      const path = schemasIn(searchPath.value ?? '', session)
       const read = level.value === 'serializable' ? await copied(statement, session) : []
       const sources = read.flatMap((name) => resolve(name, path)).map(nameOf)
       const access = statement.rowAccess

@@ -17,7 +17,7 @@ import { withoutContext } from '../session/protocol/errors.ts'
 import type { Transaction } from '../session/core/state.ts'
 import type { ClassifiedStatement, WriteStatement } from '../statement/contract.ts'
 import type { DatabaseNumbers } from '../util/shared-state.ts'
-import { createPredictor, schemasIn, type IndexedTable, type Predictor } from './prediction.ts'
+import { createPredictor, readLevelAndPath, type IndexedTable, type Predictor } from './prediction.ts'
 import type { Waiter } from './reserved-tables.ts'
 import { writtenTables } from './statement.ts'
 
@@ -93,9 +93,8 @@ const reservationHooks = (
   /** Qualifies the names that several schemas have, so that one tenant's reservation does not delay the others. */
   const qualify = async (names: readonly ObjectName[]): Promise<readonly ObjectName[] | RoundTripResult> => {
     if (!names.some(({ schema, name }) => schema === undefined && tablesNamed(name).length > 1)) return names
-    const answer = await session.show('search_path')
-    if (answer.error) return answer
-    const path = schemasIn(answer.value ?? '', session)
+    const { level, path } = await readLevelAndPath(session)
+    if (level.error) return level
     return names.map(({ schema, name }) => ({
       schema: schema ?? path.find((one) => tablesNamed(name).some((table) => table.schema === one)),
       name,

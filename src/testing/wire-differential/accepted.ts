@@ -89,6 +89,17 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
       profile.lags === true && [mayChangeState, mayCommitState, movableState].some((state) => state.test(history)),
   },
   {
+    name: 'setval() on another node aborts a transaction that has used the sequence',
+    manual: [
+      'sql-reference.md',
+      'Sequences, serial and identity columns',
+      'can abort transactions that have used the sequence there',
+    ],
+    error: /^E 40001 # .* DETAIL: Table "\w+\.counter" was changed by another node/,
+    applies: (now) =>
+      (now.profile.target === 'all nodes' || mayHaveMoved(now)) && now.history.includes("val('@.counter'"),
+  },
+  {
     name: 'a transaction outlasts a planned move, and conflicts with the new write node',
     manual: [
       'connect.md',

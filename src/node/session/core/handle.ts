@@ -6,6 +6,7 @@
  *
  * @module
  */
+import type { TextEncoding } from '../../../wire/pgwire/messages.ts'
 import type { ClientInput } from '../../../login/client-input.ts'
 import type { Conflict, TableReservation } from '../../contract.ts'
 import type { HookLists } from '../../util/hooks.ts'
@@ -23,6 +24,7 @@ export interface SessionHandle {
     'nodeApi' | 'user' | 'log' | 'journalSecret' | 'classify' | 'catalogFacts' | 'catalogState' | 'schemaChangedAt'
   >
   readonly backendPid: number
+  readonly encoding: TextEncoding
   readonly hooks: Pick<HookLists<SessionHooks>, 'remedyOf'>
   readonly state: TransactionState
   readonly work: Transaction
