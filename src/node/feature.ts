@@ -88,6 +88,8 @@ export interface SessionClient {
   /** True if the client has connected through an endpoint with a pool. */
   readonly isPooled: boolean
   readonly describe: () => Promise<ClientDescription>
+  /** Cancels a request that began before this Unix time in ms, if it is waiting in the agent. */
+  readonly cancelWait: (beforeMs: number) => void
 }
 
 /** A session that has a backend, as the main thread sees it. */

@@ -312,6 +312,21 @@ test('a row that a node accepted before its index was ready is also applied on n
   await equalEverywhere()
 })
 
+test('pg_cancel_backend() stops a build, which leaves no index', async () => {
+  await on(1).query('create table stopped (id int primary key, n int)')
+  await assertAllEqual(cluster)
+  // The build waits for this snapshot.
+  const reader = await cluster.connect(1)
+  await reader.query('begin isolation level repeatable read; select 1')
+  const { rows: builders } = await on(1).query<{ pid: number }>('select pg_backend_pid() as pid')
+  const building = outcomeOf(on(1).query('create index concurrently stopped_n on stopped (n)'))
+  await until('the build has begun', async () => (await stateAt(2, 'stopped_n')) !== 'none')
+  await on(2).query('select pg_cancel_backend($1)', [builders[0]?.pid])
+  assert.equal(await building, '57014')
+  await reader.end()
+  await everywhere('stopped_n', 'none')
+})
+
 test('the repair of an index that waits for an old snapshot does not hold up a TRUNCATE', async () => {
   await on(1).query('create table mended (id int primary key, n int); create index mended_n on mended (n)')
   await assertAllEqual(cluster)

@@ -106,6 +106,7 @@ export class Connections {
       status,
       isPooled: pooled !== undefined,
       describe: () => control.call('describe', session && nodeApi.commitWaitOf(session.participant)),
+      cancelWait: (beforeMs) => control.notify('cancelWait', beforeMs),
     }
     clients.set(pid, client)
     const connection: ConnectionService = {

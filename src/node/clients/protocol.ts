@@ -218,7 +218,7 @@ export type SessionCommand = keyof Pick<
   'drop' | 'abandon' | 'leave' | 'end' | 'blocksDatabaseCommand' | 'reportOldDefaults' | 'reportShortage'
 >
 
-export interface ClientControl {
+export interface ClientControl extends Pick<Session, 'cancelWait'> {
   command(command: SessionCommand): void
   /** @param commitWait what the session's submitted transaction is waiting for */
   describe(commitWait: AgentWait | undefined): Promise<ClientDescription>

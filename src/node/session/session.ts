@@ -301,6 +301,11 @@ class ClientSession implements Session, FastPathHost {
     return isIdle
   }
 
+  cancelWait(beforeMs: number): void {
+    const { request, channel } = this.#core
+    if ((request.start ?? Infinity) <= beforeMs && !channel.busy) request.onCancel?.()
+  }
+
   readonly cancel = (): Promise<void> => this.#core.cancel()
   readonly blocksDatabaseCommand = (): void => void this.#reportIfIdle('blocksDatabaseCommand')
   readonly reportShortage = (): void => void this.#reportIfIdle('shortage')

@@ -66,6 +66,7 @@ const startReplication = ({ node }: ThreadContext, { start, database }: Opened):
   const control: ClientControl = {
     command: (command) => void (['drop', 'leave', 'end'].includes(command) && replication.end(command !== 'drop')),
     describe: async () => ({ address, activity: undefined }),
+    cancelWait: () => undefined,
   }
   return { closed: replication.closed, control }
 }
@@ -158,6 +159,7 @@ const startSession = (context: ThreadContext, opened: Opened): Running<SessionCo
   const control: SessionControl = {
     ...nodeApi.participantControl(),
     command: (command) => session[command](),
+    cancelWait: (beforeMs) => session.cancelWait(beforeMs),
     describe(commitWait) {
       nodeApi.commitWait = commitWait
       // All sessions are asked together, and a batched statement reports the wait of its leader.

@@ -92,7 +92,15 @@ export const createClusterActivity = (services: NodeServices, query: Query): Clu
   const signalHere = async (request: SignalRequest): Promise<SignalResult> => {
     const local = pids.localPid(request.pid)
     if (local === undefined) return { sent: null }
-    const status = clients.get(local)?.status
+    const client = clients.get(local)
+    if (request.signal === 'cancel') {
+      const sentMs = Date.now()
+      const result = await sendSignal(local, request)
+      // An idle backend ignores the signal.
+      if (result.sent === true) client?.cancelWait(sentMs)
+      return result
+    }
+    const status = client?.status
     if (request.signal !== 'terminate' || status?.isTerminated !== false) return sendSignal(local, request)
     // The session may end before the server has responded, so it is marked first.
     status.isTerminated = true

@@ -39,9 +39,12 @@ BEGIN
     RAISE WARNING 'PID % is a connection of Allwrite and cannot be signalled', target;
     RETURN false;
   ELSIF NOT protected THEN
-    IF signal = 'cancel' THEN RETURN allwrite.raw_pg_cancel_backend(local_pid); END IF;
+    IF signal = 'cancel' AND (local_pid = allwrite.raw_pg_backend_pid() OR NOT allwrite.has_agent()) THEN
+      RETURN allwrite.raw_pg_cancel_backend(local_pid);
+    END IF;
     IF NOT allwrite.has_agent() THEN RETURN allwrite.raw_pg_terminate_backend(local_pid, timeout); END IF;
-    -- The agent terminates even a local session, because a pool that it has not told would continue the session on another connection.
+    -- The agent signals even a local session. Its statement may be waiting in the agent, and a pool that has not
+    -- been told of a termination would continue the session on another connection.
     IF NOT allwrite.sees_cluster() THEN target := allwrite.ask_cluster('cluster pid', local_pid) #>> '{}'; END IF;
   END IF;
 

@@ -180,6 +180,8 @@ export interface Session {
   describe(): ClientDescription
   /** Handles the client's CancelRequest. Resolves when the server has accepted it. */
   cancel(): Promise<void>
+  /** Cancels a request that began before this Unix time in ms, if it is waiting in the agent. */
+  cancelWait(beforeMs: number): void
   /** Disconnects the client, and rolls back its transaction unless it is submitted. */
   drop(): void
   /**
