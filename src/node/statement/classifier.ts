@@ -7,13 +7,13 @@
 import { randomBytes as cryptoRandomBytes } from 'node:crypto'
 import { longTextMin, parsedTextMax } from '../../wire/sql-length.ts'
 import { createClassificationCache } from './cache.ts'
-import { reachOfUnparsed } from './code/reach.ts'
 import { classifyStatement } from './classify.ts'
 import type { ClassifiedQuery, ClassifiedStatement, CatalogFacts, SessionFacts } from './contract.ts'
 import { blankLiterals } from './parse/lexer.ts'
 import type { Blanked } from './parse/lexer.ts'
 import { parse } from '../parser/parser.ts'
 import { refuse } from './unsupported.ts'
+import { parsedQueryMax, worstCaseOf } from './unparsed.ts'
 import type { RandomBytes } from './roles.ts'
 import type { StatementRule } from './rules.ts'
 
@@ -46,12 +46,6 @@ export const freshSession: SessionFacts = { standardConformingStrings: true, tem
 
 /** The first words of statements whose classification does not depend on any literal. */
 const blankable = new Set(['select', 'insert', 'update', 'delete', 'with', 'values', 'table', 'merge', '('])
-
-/**
- * If a blanked key is longer than this and its first word allows it, the statement is classified without the parser.
- * Parsing takes at least 10 ms per 100 kB.
- */
-const parsedQueryMax = 64 * 1024
 
 /** SQL strings up to this length are checked for one-word statements. */
 const wordMax = 24
@@ -194,24 +188,8 @@ function hugeStatement(
 ): ClassifiedStatement | undefined {
   const { firstWord } = blanked
   if (!needsNoParser(blanked)) return undefined
-  return {
-    kind: 'write',
-    text,
-    tag: firstWord.toUpperCase(),
-    offset: 0,
-    retryable: false,
-    ...reachOfUnparsed(text, facts),
-    ddl: false,
-    opaque: true,
-    mayLock: true,
-    locksOnly: false,
-    catalogState,
-    returnsRows: firstWord === 'select' || blanked.returning,
-    copyOut: false,
-    truncateRestart: false,
-    createsTemp: false,
-    holdCursor: false,
-  }
+  const returnsRows = firstWord === 'select' || blanked.returning
+  return worstCaseOf({ text, tag: firstWord.toUpperCase(), offset: 0, returnsRows }, facts, catalogState)
 }
 
 function backslashRefused(text: string): ClassifiedStatement {

@@ -6,6 +6,7 @@ import { needsCluster } from '#testing/cluster.ts'
 import { waitForRowOnAllNodes } from '#testing/convergence.ts'
 import { outcomeOf } from '#testing/errors.ts'
 import { openSharedCluster, type SharedCluster } from '#testing/shared-cluster.ts'
+import { until } from '#testing/wait.ts'
 
 let cluster: SharedCluster
 let long: Client
@@ -53,4 +54,29 @@ test('a long string is rejected like a short one', { skip: needsCluster }, async
   assert.equal(await outcomeOf(long.query(`${wanted} where`)), '42601')
   assert.equal(await outcomeOf(long.query(`begin; ${wanted}; prepare transaction 'long'`)), '0A000')
   await long.query('rollback')
+})
+
+test(
+  'after DDL, a long prepared statement is still replicated with its new effects',
+  { skip: needsCluster },
+  async () => {
+    await long.query(`create table visit (id int primary key); create view entry as select 1 as id`)
+    const query = { name: 'long', text: `with wanted as (values ${rowsFrom(0)}) select id from entry` }
+    assert.deepEqual((await long.query(query)).rows, [{ id: 1 }])
+    await short.query(`create function enter() returns int language sql as 'insert into visit values (2) returning id';
+    create or replace view entry as select enter() as id`)
+    assert.deepEqual((await long.query(query)).rows, [{ id: 2 }])
+    await waitForRowOnAllNodes(cluster, 'select 1 from visit')
+  },
+)
+
+test('pg_cancel_backend() stops a statement that is still being parsed', { skip: needsCluster }, async () => {
+  const { rows } = await long.query<{ pid: number }>('select pg_backend_pid() as pid')
+  const running = outcomeOf(
+    long.query(`with wanted as (values ${rowsFrom(0, 100_000)}) insert into item select -1 from pg_sleep(30)`),
+  )
+  const cancel = `select pg_cancel_backend(pid) from pg_stat_activity where pid = $1 and wait_event = 'Command'`
+  await until('the statement is being parsed', async () => (await short.query(cancel, [rows[0]?.pid])).rowCount === 1)
+  assert.equal(await running, '57014')
+  assert.equal((await long.query('select from item where id = -1')).rowCount, 0)
 })

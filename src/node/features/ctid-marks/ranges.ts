@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { longTextMin } from '../../../wire/sql-length.ts'
 import {
   blankLiterals,
   names,
@@ -24,8 +25,12 @@ const isRange = ({ name, lexpr, rexpr }: Tree): boolean =>
 function hasRange({ text }: ClassifiedStatement): boolean {
   if (!/ctid/i.test(text)) return false
   // Megabytes of literals may contain these letters by chance, and would take seconds to parse.
-  const parsed = /ctid/i.test(blankLiterals(text)?.key ?? text) ? parse(text) : undefined
-  return parsed?.kind === 'statements' && some(parsed.pieces[0]?.node, (node) => isRange(tree(node['A_Expr'])))
+  const code = blankLiterals(text)?.key ?? text
+  if (!/ctid/i.test(code) || !/[<>]|between/i.test(code)) return false
+  // Assume the worst, because a parse would stall the thread's other sessions.
+  if (text.length >= longTextMin) return true
+  const parsed = parse(text)
+  return parsed.kind === 'statements' && some(parsed.pieces[0]?.node, (node) => isRange(tree(node['A_Expr'])))
 }
 
 /** Caches the results, because prepared statements run repeatedly. */

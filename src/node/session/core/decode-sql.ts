@@ -8,6 +8,7 @@ import { clientOnlyEncodings, type TextEncoding } from '../../../wire/pgwire/mes
 import type { Request } from './request.ts'
 import type { SessionOptions } from './session-options.ts'
 import type { ClassifiedStatement, ReadOnlyStatement, SessionFacts, WriteStatement } from '../../statement/contract.ts'
+import { parsedQueryMax, worstCaseOf } from '../../statement/unparsed.ts'
 
 /** The longest SQL string that the agent can inspect, in bytes. It is below V8's maximum string length. */
 const statementBytesMax = 256 * 1024 * 1024
@@ -66,15 +67,18 @@ export function characterOffsetOf({ offset, clientEncoding = '' }: ClassifiedSta
 
 /**
  * Classifies a prepared statement again if the catalog may have changed. A trigger, view or temporary table may have
- * been created since.
+ * been created since. A long statement is not parsed again, because the thread's other sessions would have to wait.
  * @returns the new classification, or an empty list if the old one still applies
  */
 export function reclassify(
   core: ClassifyingSession,
   statement: WriteStatement | ReadOnlyStatement,
 ): readonly ClassifiedStatement[] {
-  if (statement.catalogState === core.options.catalogState() && !core.temporaryObjects) return []
-  return classified(core, statement.text)
+  const state = core.options.catalogState()
+  if (statement.catalogState === state && !core.temporaryObjects) return []
+  if (statement.text.length <= parsedQueryMax) return classified(core, statement.text)
+  const syntax = statement.kind === 'write' ? statement : { ...statement, returnsRows: !statement.copyOut }
+  return [worstCaseOf(syntax, core.options.catalogFacts(), state)]
 }
 
 export const factsOf = (core: ClassifyingSession): SessionFacts => ({
@@ -87,9 +91,13 @@ export const scopeOf = (core: ClassifyingSession): string =>
   JSON.stringify([core.options.catalogState(), factsOf(core)])
 
 function classified(core: ClassifyingSession, text: string): readonly ClassifiedStatement[] {
-  const known = core.request.longSql?.get(text)
-  if (known !== undefined && known.scope === scopeOf(core)) return known.statements
-  return core.options.classify(text, factsOf(core)).statements
+  return classifiedAhead(core, text) ?? core.options.classify(text, factsOf(core)).statements
+}
+
+/** Returns the result of requests/long-sql.ts, if it is for this text and still holds. */
+export function classifiedAhead(core: ClassifyingSession, text: string): readonly ClassifiedStatement[] | undefined {
+  const known = core.request.longSql
+  return known?.text === text && (known.scope ?? scopeOf(core)) === scopeOf(core) ? known.statements : undefined
 }
 
 function refusedText(what: string, sqlState: '0A000' | '54001'): DecodedSql {

@@ -53,8 +53,8 @@ export class Request {
   sessionLocks: SessionLockChanges | undefined
   /** The target of its last call to an external service that must not be repeated. */
   externalCall: string | undefined
-  /** The classifications of its latest long SQL string, by text (requests/long-sql.ts). */
-  longSql: Map<string, ClassifiedQuery & { readonly scope: string }> | undefined
+  /** The classification of its latest long SQL string (requests/long-sql.ts). Without a scope, it holds for the whole request. */
+  longSql: (ClassifiedQuery & { readonly text: string; readonly scope?: string }) | undefined
   /** Called when the client has been sent the response, or the session's final error. */
   onAnswered: (() => void) | undefined
 

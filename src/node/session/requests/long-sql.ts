@@ -8,14 +8,16 @@ import { cancelledError } from '../../../core/errors.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { readParse, readQuery } from '../../../wire/pgwire/messages.ts'
 import { longTextMin, parsedTextMax } from '../../../wire/sql-length.ts'
+import type { RejectedStatement } from '../../statement/contract.ts'
+import { whenCancelled } from '../core/cancellable-wait.ts'
 import type { Core } from '../core/core.ts'
-import { factsOf, scopeOf } from '../core/decode-sql.ts'
+import { classifiedAhead, factsOf, scopeOf } from '../core/decode-sql.ts'
 import { batchTypes } from '../transaction/batch.ts'
 
 /** If DDL outdates this many results, the session's own thread classifies the string. */
 const attemptsMax = 3
 
-/** Returns undefined if there is nothing to wait for. A cancel during the wait becomes the request's failure. */
+/** Returns undefined if there is nothing to wait for. After a cancel during the wait, the string is rejected. */
 export function classifyAhead(core: Core, { type, bytes }: ClientFrame): Promise<void> | undefined {
   // A character takes up to four bytes.
   if (bytes.length < longTextMin || bytes.length > 4 * parsedTextMax) return undefined
@@ -26,19 +28,17 @@ export function classifyAhead(core: Core, { type, bytes }: ClientFrame): Promise
 
 async function classify(core: Core, text: string): Promise<void> {
   const { request } = core
-  const known = (request.longSql ??= new Map())
-  for (let attempt = 0; attempt < attemptsMax && known.get(text)?.scope !== scopeOf(core); attempt++) {
+  for (let attempt = 0; attempt < attemptsMax && classifiedAhead(core, text) === undefined; attempt++) {
     const scope = scopeOf(core)
     const classifying = core.options.classifyLong?.(text, factsOf(core))
     if (classifying === undefined) return
-    request.onCancel = () => (request.failure ??= cancelledError())
-    const { statements } = await classifying.finally(() => (request.onCancel = undefined))
+    const result = await Promise.race([classifying, whenCancelled(core)]).finally(() => (request.onCancel = undefined))
     core.assertAlive()
-    // A batch may contain any number of strings.
-    known.clear()
-    // A statement is classified again by its own text.
-    for (const one of statements)
-      if (one.text.length >= longTextMin) known.set(one.text, { scope, statements: [{ ...one, offset: 0 }] })
-    known.set(text, { scope, statements })
+    request.longSql = result === 'cancelled' ? { text, statements: [cancelled()] } : { ...result, text, scope }
   }
+}
+
+function cancelled(): RejectedStatement {
+  const { message, sqlState } = cancelledError()
+  return { kind: 'refused', text: '', tag: '', offset: 0, message, sqlState }
 }
