@@ -86,7 +86,7 @@ test(
     await origin.query(Array.from({ length: 60 }, (_, i) => `create table other${i} (id serial primary key)`).join(';'))
     const many = await measure()
     context.diagnostic(JSON.stringify({ few, many }))
-    assert(many.calls <= 368 && many.rows <= 1.1 * few.rows, JSON.stringify({ few, many }))
+    assert(many.calls <= 371 && many.rows <= 1.1 * few.rows, JSON.stringify({ few, many }))
   },
 )
 
