@@ -79,6 +79,12 @@ export interface Host<M> {
   supervisor?: Process<M> | undefined
 }
 
+interface GrantedStop {
+  readonly isPlain: boolean
+  /** The number of machines when the stop was granted. */
+  readonly machines: number
+}
+
 export const ports = machinePorts(0)
 export const backupPlace = 'backups'
 
@@ -177,18 +183,20 @@ export class World<M extends { readonly node: string; readonly isUp: boolean }> 
 
   /**
    * Performs a step of a planned action, and checks what it has left. It need not allow for a fault that followed `sinceMs`.
-   * @param isPlainStop if true, it need not allow for machines that are still starting either
+   * @param stop describes a machine's stop. A plain one need not allow for machines that are still starting either, and none for
+   * those that have joined since it was granted
    */
-  planned(text: string, etcd: Etcd, sinceMs: number, step: () => void, isPlainStop = false): void {
+  planned(text: string, etcd: Etcd, sinceMs: number, step: () => void, stop?: GrantedStop): void {
     const hasCopy = (): boolean => this.hosts.some(({ data }) => data?.etcd === etcd && data.isComplete)
     // With fewer than three machines, the cluster does not promise to tolerate a stop.
-    const isTolerant = etcd.registry.machines.length > 2 || text.includes('member')
+    const isTolerant =
+      Math.min(etcd.registry.machines.length, stop?.machines ?? Infinity) > 2 || text.includes('member')
     const had = { quorum: isTolerant && this.hasQuorum(etcd), node: this.hasServingNode(etcd), copy: hasCopy() }
     this.note(text)
     step()
     if (this.faultMs >= sinceMs || this.hosts.every(({ data }) => data?.etcd !== etcd)) return
     assert(!had.copy || hasCopy(), `${text}: the last copy is gone`)
-    if (this.running(etcd).every(({ supervisor }) => isPlainStop && !supervisor?.member?.isUp)) return
+    if (this.running(etcd).every(({ supervisor }) => stop?.isPlain && !supervisor?.member?.isUp)) return
     assert(!had.quorum || this.hasQuorum(etcd), `${text}: the quorum is gone`)
     assert(!had.node || this.hasServingNode(etcd) || !text.includes('node'), `${text}: the last serving node is gone`)
   }
