@@ -444,6 +444,8 @@ test(
     const read = computed('select last_value from peeked')
     await bench.withClient(1, async (first) => {
       await first.query(`begin; select nextval('peeked')`)
+      // After a pause of n1, n2 would claim the sequence, and could then show its position.
+      const keepUsing = () => first.query(`select nextval('peeked') where false`)
       await bench.withClient(2, async (second) => {
         for (const statements of [
           [`select ${read}`],
@@ -452,11 +454,13 @@ test(
           [`declare c cursor for select ${read}`, 'fetch c'],
         ])
           for (const queryMode of [undefined, 'extended'] as const) {
+            await keepUsing()
             await second.query(['begin', ...statements.slice(0, -1)].join(';'))
             const query = { text: statements.at(-1) ?? '', queryMode }
             assert.equal(await outcomeOf(second.query(query)), '0A000', statements.join())
             await second.query('rollback')
           }
+        await keepUsing()
         await second.query('begin; table peeked')
         assert.equal(await valueOf(second, `select last_value + ${computed('select 1')} from peeked`), '2')
         await second.query('commit')
