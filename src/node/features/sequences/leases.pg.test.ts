@@ -458,6 +458,23 @@ test('a server that lost its ranges in a crash or copy allocates nothing until i
   assertDistinct([...before, ...later])
 })
 
+test('a poll leaves a range alone that a transaction has replaced since the poll found it empty', async () => {
+  await change(first, ['CREATE SEQUENCE s'])
+  const { agent } = nodeAt(second)
+  await agent.query('TRUNCATE allwrite.range; SELECT allwrite.settle()')
+  const leaser = createSequenceLeaser({
+    async leaseTransaction(sql) {
+      await change(second, ['ALTER SEQUENCE s RESTART WITH 5000000'])
+      return (await agent.query<Record<string, unknown>>(sql)).rows
+    },
+    query: queryOf(agent),
+    rangeSwitches: new RangeSwitches(queryOf(agent)),
+    now: () => nowMs,
+  })
+  await leaser.poll()
+  assert.equal(await next(second, 's'), 5_000_000)
+})
+
 test('a poll does not wait for an open transaction that alters a sequence', async () => {
   await change(first, ['CREATE TABLE t(id serial)', 'CREATE SEQUENCE s', 'CREATE SEQUENCE other'])
   for (const name of ['t_id_seq', 's', 'other']) {

@@ -241,6 +241,12 @@ export const createSequenceLeaser = ({
       return leases
     })
 
+  /** Leases the successors of these ranges. Omits a sequence that was restarted meanwhile, because it has a new range. */
+  const takeAfter = async (ranges: readonly Range[], size: LeaseSize): Promise<readonly Lease[]> => {
+    const epochs = new Map(ranges.map(({ name, epoch }) => [name, epoch]))
+    return (await take(leaseSql([...epochs.keys()], size))).filter(({ name, epoch }) => epoch === epochs.get(name))
+  }
+
   /** Adapts the size of the next lease to how quickly the last one was consumed. */
   const nextSize = (name: string, growth: number, max: number): number => {
     const memory = memoryOf(name)
@@ -346,7 +352,7 @@ export const createSequenceLeaser = ({
     const { name, high, increment, used, watched, readAtMs } = range
     // Another caller has granted a range since this one was read.
     if (memoryOf(name).grantedAtMs > readAtMs) return
-    const next = range.spare ?? (await take(leaseSql([name], sizeInAdvance(name))))[0]?.first
+    const next = range.spare ?? (await takeAfter([range], sizeInAdvance(name)))[0]?.first
     if (next === undefined) return
     // A void lease becomes a gap. The next check shows whether another lease is needed.
     const use = (): Promise<Switch> => useSpare(name)
@@ -360,8 +366,8 @@ export const createSequenceLeaser = ({
    * Leases ranges that are empty after a crash or because the node joined late. One transaction leases many, as is
    * needed after startup.
    */
-  const fill = async (names: readonly string[]): Promise<void> => {
-    for (const { name } of await take(leaseSql(names, { wanted: rangeSizeMin, needed: 1 }))) await useSpare(name, true)
+  const fill = async (ranges: readonly Range[]): Promise<void> => {
+    for (const { name } of await takeAfter(ranges, { wanted: rangeSizeMin, needed: 1 })) await useSpare(name, true)
   }
 
   const advance = async (name: string): Promise<boolean> => {
@@ -388,10 +394,10 @@ export const createSequenceLeaser = ({
     const isStillEmpty = ({ name, readAtMs }: Range): boolean =>
       !running.has(name) && (memories.get(name)?.grantedAtMs ?? -Infinity) <= readAtMs
     for (let i = 0; i < unused.length; i += batchMax) {
-      const batch = unused.slice(i, i + batchMax).flatMap((range) => (isStillEmpty(range) ? range.name : []))
+      const batch = unused.slice(i, i + batchMax).filter(isStillEmpty)
       if (batch.length === 0) continue
       const work = fill(batch)
-      await tried(Promise.all(batch.map((name) => once(name, () => work))))
+      await tried(Promise.all(batch.map(({ name }) => once(name, () => work))))
     }
   }
 
