@@ -1,4 +1,4 @@
-/** The leases of a node that dies are expired by the other nodes (src/node/coordination/lease.ts). */
+/** The other nodes expire the leases of a node that dies, but not of one that is only slow (src/node/coordination/lease.ts). */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { withClient } from '#testing/client.ts'
@@ -31,3 +31,17 @@ test(
     await until('the session is no longer listed', async () => !(await isListed()), { msMax: 60_000 })
   },
 )
+
+test('a transaction with an ID commits although its node’s heartbeats are late', { skip: needsCluster }, async () => {
+  await using cluster = await startCluster({ nodes: 2 })
+  await withClient(cluster.urlOf(1), (client) => client.query('CREATE TABLE events (id xid8 PRIMARY KEY)'))
+  await withClient(cluster.urlOf(2), async (writer) => {
+    await writer.query('BEGIN; INSERT INTO events VALUES (pg_current_xact_id())')
+    await withClient(cluster.urlOf(2), async (blocker) => {
+      // The node's heartbeats wait for this lock.
+      await blocker.query('BEGIN; SELECT FROM allwrite.transaction_floor FOR UPDATE')
+      await runFor(5_000)
+    })
+    assert.equal((await writer.query('COMMIT')).command, 'COMMIT')
+  })
+})

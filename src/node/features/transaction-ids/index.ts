@@ -24,6 +24,7 @@ export const transactionIds: Feature = {
       ...leases,
       settled: host.conditionsSettled,
       isSecondary: () => host.nodeApi.isSecondary,
+      hasFailed: host.hasFailed,
       createReservation: (pid) => host.nodeApi.createReservation(pid),
       now: host.now,
     })

@@ -20,6 +20,8 @@
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
+import { nodeId } from '../../../core/ids.ts'
+import { lockLeaseMs } from '../../../core/write-nodes.ts'
 import {
   createUpcallTracker,
   heartbeatMs,
@@ -28,6 +30,7 @@ import {
   type Condition,
   type LeaseServices,
   type NodeApi,
+  type NodeServices,
   type SessionUpcalls,
   type UpcallRequest,
   type UpcallResponder,
@@ -47,11 +50,8 @@ const termsYoung = 2 ** 26
 /** The bounds of the interval for polling whether the open IDs' transactions have ended, in ms. */
 const pollMsMin = 2
 const pollMsMax = 50
-/**
- * The number of consecutive polls that may find no new heartbeat from a node. An expired node only has to retry some
- * transactions.
- */
-const missedPollsMax = 2
+/** The number of polls without a heartbeat that is tolerated if the supervisor reports the node as failed. */
+const failedPollsMax = 2
 
 /** The number of attempts to take a term. */
 const attemptsMax = 50
@@ -85,6 +85,7 @@ export interface TransactionTermsOptions extends LeaseServices {
   /** Resolves when the journal has decided all that this node's sessions have submitted under a condition. */
   readonly settled: () => Promise<unknown>
   readonly isSecondary: () => boolean
+  readonly hasFailed: NodeServices['hasFailed']
   readonly createReservation: NodeApi['createReservation']
   /** Monotonic, ms. */
   readonly now: () => number
@@ -251,7 +252,7 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
     {
       table: lowWaterMarkTable,
       holdersSql: othersSql,
-      missedMax: () => missedPollsMax,
+      missedMax: (other) => (options.hasFailed(nodeId(other)) ? failedPollsMax : lockLeaseMs / heartbeatMs),
       expire: (run, other, [heartbeat]) => run(silentSql, [other, heartbeat]),
     },
     lost,
