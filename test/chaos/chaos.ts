@@ -63,13 +63,13 @@ export const runOn = async (
   context: TestContext,
   target: Target,
   workload: Workload,
-  { seconds, faultEveryMs }: Pick<RunOptions, 'faultEveryMs'> & { readonly seconds: number },
+  { seconds, faultEveryMs }: Pick<RunOptions, 'seconds' | 'faultEveryMs'>,
 ): Promise<WorkloadResult> => {
   const seed = testSeed()
   context.diagnostic(`${workload.name}: ALLWRITE_TEST_SEED=${seed}, ${seconds} s`)
   const { verdict, strikes, divergence } = await run(target, workload, {
     random: createRandom(seed),
-    signal: AbortSignal.timeout(seconds * 1000),
+    seconds,
     faultEveryMs,
   })
   for (const { at, what } of strikes) context.diagnostic(`${at} ms: ${what}`)

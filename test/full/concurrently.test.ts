@@ -220,6 +220,7 @@ test('after kill -9 of an agent during a build, the index is valid on that node 
   })
   signal(victim.agentPid, 'SIGKILL')
   await build
+  await until('the status shows the exit', async () => (await cluster.status())[1]?.agentPid !== victim.agentPid)
   await waitForAllServing(cluster)
   await again(2)
   await everywhere('survives', 'valid')

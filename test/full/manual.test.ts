@@ -26,7 +26,7 @@ import { installS3, needsS3, startS3 } from '#testing/s3.ts'
 import { openTerminal } from '#testing/terminal.ts'
 import type { Running, Terminal } from '#testing/terminal.ts'
 import { condaForgeBinDir, libpqEnv } from '#testing/tools.ts'
-import { until } from '#testing/wait.ts'
+import { until, untilSucceeds } from '#testing/wait.ts'
 
 const skip = needsCluster || needsEtcd || needsTestBed
 if (skip === false && needsS3 === false) await installS3()
@@ -284,7 +284,7 @@ test('machines: machines join, one is removed, and the last survivor is recovere
   const url = cluster.replace(/@.*/, `@${anywhere}/postgres?connect_timeout=3`)
   // The first login on a new machine opens its database, which can outlast that timeout on a busy host.
   const select = (): Promise<string> => type(`psql '${url}' -c 'select balance from accounts where id = 42'`)
-  assert.match(await select().catch(select), / 7\n/)
+  assert.match(await untilSucceeds('the second machine answers', select), / 7\n/)
   await machines[0]?.end()
   await type('allwrite remove m2 --for-good')
   assert.doesNotMatch(await type('allwrite status'), /m2 /)

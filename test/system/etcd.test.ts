@@ -12,7 +12,7 @@ import { waitForAllServing, assertNothingLost } from '#testing/convergence.ts'
 import { describeErrors, loadTable, startLoad } from '#testing/load.ts'
 import { signal } from '#testing/processes.ts'
 import { slowTest } from '#testing/slow-test.ts'
-import { runFor } from '#testing/wait.ts'
+import { runFor, until } from '#testing/wait.ts'
 
 const skip = needsCluster || needsEtcd
 let etcd: TestEtcd
@@ -52,10 +52,10 @@ slowTest(
   { skip },
   async () => {
     const load = startLoad(cluster.nodes.map(({ url }) => url))
+    await until('a write is acknowledged', () => load.acknowledged.length > 0)
     await runFor(1500)
     await cluster.killEverything()
     await load.stop()
-    assert(load.acknowledged.length > 0)
     await cluster.restart()
     await assertNothingLost(cluster, load)
   },

@@ -150,11 +150,11 @@ slowTest('a cluster without a supervisor is stopped by "allwrite stop"', { skip 
 
 test('a restart after kill -9 of all processes loses no acknowledged write', { skip }, async (context) => {
   const load = startLoad(urls())
+  await until('a write is acknowledged', () => load.acknowledged.length > 0)
   await runFor(2000)
   await cluster.killEverything()
   await load.stop()
   context.diagnostic(`${load.acknowledged.length} rows acknowledged; errors: ${describeErrors(load)}`)
-  assert(load.acknowledged.length > 0)
   await cluster.restart()
   await assertNothingLost(cluster, load)
 })

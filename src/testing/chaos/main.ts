@@ -9,7 +9,6 @@ import { cpSync, statSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
 import { createRandom } from '../../core/testing/random.ts'
-import { timeLimit } from '../../journal/cancel.ts'
 import type { Cluster } from '../cluster.ts'
 import { assertReplayEqual } from '../replay.ts'
 import { createChaosEnvironment } from './environment.ts'
@@ -41,11 +40,11 @@ const runAll = async (target: Target, options: ChaosOptions, seed: number, stop:
       say(`${name}: ${((performance.now() - begun) / 1000).toFixed(0)} of ${secondsEach.toFixed(0)} s`)
     }, progressEveryMs)
     const workload = suite[name]()
-    using length = timeLimit(stop, secondsEach * 1000)
     try {
       const result = await runWorkload(target, workload, {
         random: random.fork(),
-        signal: length.signal,
+        seconds: secondsEach,
+        interrupted: stop,
         faultEveryMs: options.faultEvery === 0 ? false : options.faultEvery * 1000,
         tell: say,
         ...(options.probeEvery === 0 ? {} : { probeEveryMs: options.probeEvery }),

@@ -13,6 +13,7 @@
  * @module
  */
 import type { Client } from 'pg'
+import { timeLimit } from '../../journal/cancel.ts'
 import type { Random } from '../../core/testing/random.ts'
 import { withClient } from '../client.ts'
 import { isControl } from '../cluster.ts'
@@ -52,8 +53,10 @@ export interface Target {
 
 export interface RunOptions {
   readonly random: Random
-  /** Stops the load. Transactions in flight are completed. */
-  readonly signal: AbortSignal
+  /** The duration of the load, without its set-up. Transactions in flight are then completed. */
+  readonly seconds: number
+  /** Stops the load early. */
+  readonly interrupted?: AbortSignal
   /** The interval between faults, in ms. `undefined` selects the default interval, and `false` disables faults. */
   readonly faultEveryMs: number | undefined | false
   /** The interval between probe writes on each endpoint, in ms. If absent, there is no probe. */
@@ -136,7 +139,7 @@ const compare = async (target: Target): Promise<string | undefined> => {
 /** Sets up and runs one workload, heals the target, compares the nodes and checks the results. */
 export const runWorkload = async (target: Target, workload: Workload, options: RunOptions): Promise<RunResult> => {
   const { urls, sessionsEach, probed = urls } = target
-  const { random, signal, faultEveryMs, probeEveryMs, tell } = options
+  const { random, seconds, interrupted, faultEveryMs, probeEveryMs, tell } = options
   const probe = await withClient(urls[0]!, async (client) => {
     await workload.setUp(client)
     return probeEveryMs === undefined ? undefined : startProbe(probed, client, probeEveryMs)
@@ -144,6 +147,8 @@ export const runWorkload = async (target: Target, workload: Workload, options: R
   await assertAllEqual(target.compare)
 
   const begun = performance.now()
+  using length = timeLimit(interrupted ?? new AbortController().signal, seconds * 1000)
+  const { signal } = length
   const forLoad = random.fork()
   const forFaults = random.fork()
   const [, strikes] = await Promise.all([
