@@ -16,6 +16,7 @@
 import { AllwriteError, assert } from '../core/errors.ts'
 import { nodeId, position as toPosition, type Position } from '../core/ids.ts'
 import { createRetentionPin } from '../node/join/retention-pin.ts'
+import { CommitTimes } from './archive/commit-times.ts'
 import { openArchiveWriter, type ArchiveWriter } from './archive/writer.ts'
 import type { JournalTail } from '../journal/contract.ts'
 import { readEntries } from './archive/journal-archive.ts'
@@ -140,19 +141,25 @@ interface Backlog {
   end(): Promise<TimedPosition>
   /** Adds everything that the journal holds now to the backlog. */
   extend(): Promise<void>
+  /** Has the times of the entries after the backlog. */
+  readonly times: CommitTimes
 }
 
 const createBacklog = ({ journal, wallClock, signal }: BackupOptions): Backlog => {
   let end: TimedPosition = { position: toPosition(0), ms: 0 }
+  const times = new CommitTimes()
   let contactMs = -Infinity
   const isOutOfContact = (): boolean => wallClock() - contactMs > contactMsMax
   const tail = async (mustExtend: boolean): Promise<JournalTail> => {
+    const askedMs = wallClock()
     const extent = await journal.tail(signal)
+    times.observeEnd({ position: extent.last, ms: askedMs })
     if (mustExtend || isOutOfContact()) end = { position: extent.last, ms: wallClock() }
     contactMs = wallClock()
     return extent
   }
   return {
+    times,
     tail: () => tail(false),
     extend: async () => void (await tail(true)),
     async end() {
@@ -177,11 +184,9 @@ const copyEntries = async (
         lastMs,
         false,
       )
-      await writer.add(
-        batch.filter(({ position }) => position > last),
-        ms,
-        true,
-      )
+      const live = batch.filter(({ position }) => position > last)
+      for (const [commitMs, entries] of Map.groupBy(live, (entry) => backlog.times.timeOf(entry, ms)))
+        await writer.add(entries, commitMs, true)
       if (wallClock() - ms > stallMsMax) await backlog.extend()
     }
   } catch (error) {

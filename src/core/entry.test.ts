@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import test from 'node:test'
-import { decodeEntry, encodeEntry, recordByteLength } from './entry.ts'
+import { commitMsOf, decodeEntry, encodeEntry, recordByteLength } from './entry.ts'
 import { AllwriteError, InvariantError } from './errors.ts'
 import { databaseId, incarnation, nodeId, position, xid } from './ids.ts'
 import type { Position } from './ids.ts'
@@ -46,13 +46,18 @@ const entry: fc.Arbitrary<Entry> = fc.oneof(
     )
     .map((scope) => ({ ...id, kind: 'hold' as const, scope })),
   fc
-    .tuple(fc.array(record, { minLength: 1, maxLength: 6 }), fc.option(fc.integer({ min: 1, max: 0xffff_ffff })))
-    .map(([records, database]) => {
+    .tuple(
+      fc.array(record, { minLength: 1, maxLength: 6 }),
+      fc.option(fc.integer({ min: 1, max: 0xffff_ffff })),
+      fc.option(fc.integer({ min: 0, max: 2 ** 48 - 1 }), { freq: 2 }),
+    )
+    .map(([records, database, ms]) => {
       const alone = records.length === 1
       return {
         ...id,
         kind: 'group' as const,
         ...(database === null ? {} : { database: databaseId(database) }),
+        ...(ms === null ? {} : { ms }),
         records: alone ? records : records.map((r) => ({ ...r, schemaChange: false })),
       }
     }),
@@ -71,10 +76,12 @@ test('every entry survives an encode and decode round trip', async () => {
       const payload = encodeEntry(original)
       assert.deepEqual(decodeEntry(id, embedded(payload)), original)
       if (original.kind === 'group') {
+        const head = original.ms === undefined ? (original.database === undefined ? 6 : 10) : 16
         assert.equal(
           payload.length,
-          original.records.reduce((sum, r) => sum + recordByteLength(r), original.database === undefined ? 6 : 10),
+          original.records.reduce((sum, r) => sum + recordByteLength(r), head),
         )
+        assert.equal(commitMsOf(payload), original.ms ?? Infinity)
       }
     }),
   )
@@ -108,7 +115,7 @@ test('damaged or random bytes are rejected as corrupt, or decode to an entry tha
     }
   }
   await fc.assert(
-    fc.property(bytes(120), fc.nat({ max: 5 }), (random, kind) => decodes(Uint8Array.from([1, kind, ...random]))),
+    fc.property(bytes(120), fc.nat({ max: 7 }), (random, kind) => decodes(Uint8Array.from([1, kind, ...random]))),
   )
   await fc.assert(
     fc.property(entry, fc.nat(), fc.integer({ min: 1, max: 255 }), (original, at, flip) => {

@@ -4,8 +4,10 @@
  *
  * ```text
  * u8 version = 1, u8 kind: 1 fence | 2 chunk | 3 group | 4 hold | 5 group, not of the first database | 6 note
+ *   | 7 group with a time (from cluster version 6)
  * chunk:  u32 transaction, u32 index, u32 length, bytes
  * kind 5: u32 database OID (not 0), followed by the same fields as a group
+ * kind 7: u48 Unix time in ms, u32 database OID or 0, followed by the same fields as a group
  * group:  u32 record count, then for each record
  *   u64 xid, u48 early, u48 late, u8 flags: 1 schemaChange | 2 chunked | 4 notifies | 8 isKeptAlive (only if chunked),
  *   u32 key count, 9 bytes per key, then one of
@@ -30,7 +32,7 @@ import type { AppendId, ChunkedChanges, Entry, ReservationScope, InlineChanges, 
 /** The format version, stored in the first byte of every payload. The decoder rejects any other version. */
 const entryVersion = 1
 
-const kinds = { fence: 1, chunk: 2, group: 3, hold: 4, groupElsewhere: 5, note: 6 } as const
+const kinds = { fence: 1, chunk: 2, group: 3, hold: 4, groupElsewhere: 5, note: 6, timedGroup: 7 } as const
 const scopes = { none: 0, all: 1, tables: 2 } as const
 const schemaChangeFlag = 1
 const chunkedFlag = 2
@@ -58,6 +60,20 @@ export const recordByteLength = (record: WritesetRecord): number =>
 export const databaseOf = (entry: Entry): DatabaseId =>
   (entry.kind === 'group' ? entry.database : undefined) ?? firstDatabase
 
+const kindOf = (entry: Entry): number => {
+  if (entry.kind === 'group' && entry.ms !== undefined) return kinds.timedGroup
+  return databaseOf(entry) === firstDatabase ? kinds[entry.kind] : kinds.groupElsewhere
+}
+
+/**
+ * Returns the Unix time from which an entry's transactions count as committed, in ms, without decoding them. It is Infinity for a
+ * group without a time, and 0 for an entry that commits nothing.
+ */
+export const commitMsOf = (payload: Uint8Array): number => {
+  if (payload[1] === kinds.timedGroup) return payload.subarray(2, 8).reduce((ms, byte) => ms * 256 + byte, 0)
+  return payload[1] === kinds.group || payload[1] === kinds.groupElsewhere ? Infinity : 0
+}
+
 /**
  * Encodes an entry as a journal payload. A malformed entry is a bug in the caller and fails an assertion, because it
  * must never become durable.
@@ -66,15 +82,15 @@ export const encodeEntry = (entry: Entry): Uint8Array => {
   const bytes = new Uint8Array(entryByteLength(entry))
   const out: Cursor = { bytes, view: new DataView(bytes.buffer), at: 2 }
   bytes[0] = entryVersion
-  const database = databaseOf(entry)
-  bytes[1] = database === firstDatabase ? kinds[entry.kind] : kinds.groupElsewhere
+  const kind = (bytes[1] = kindOf(entry))
   if (entry.kind === 'chunk') {
     putU32(out, entry.transaction)
     putU32(out, entry.index)
     putBlock(out, entry.bytes)
   } else if (entry.kind === 'group') {
     assert(entry.records.length > 0, 'a group holds at least one record')
-    if (database !== firstDatabase) putU32(out, database)
+    if (entry.ms !== undefined) putU48(out, entry.ms)
+    if (kind !== kinds.group) putU32(out, databaseOf(entry))
     putU32(out, entry.records.length)
     assert(
       entry.records.filter(({ notifies }) => notifies).length <= 1,
@@ -118,6 +134,12 @@ export const decodeEntry = (id: AppendId, payload: Uint8Array): Entry => {
         if (database === firstDatabase) throw corrupt(input, 'its kind requires a database other than the first')
         return { kind: 'group', node, incarnation, number, database: databaseId(database), records: takeRecords(input) }
       }
+      case kinds.timedGroup: {
+        const ms = takeU48(input)
+        const database = databaseId(takeU32(input))
+        const group = { kind: 'group', node, incarnation, number, ms, records: takeRecords(input) } as const
+        return database === firstDatabase ? group : { ...group, database }
+      }
       case kinds.hold:
         return { kind: 'hold', node, incarnation, number, scope: takeScope(input) }
       case kinds.note:
@@ -135,7 +157,7 @@ const entryByteLength = (entry: Entry): number => {
   if (entry.kind === 'chunk') return 2 + 4 + 4 + 4 + entry.bytes.length
   if (entry.kind === 'hold') return 2 + 1 + (typeof entry.scope === 'string' ? 0 : 4 + entry.scope.length)
   if (entry.kind === 'note') return 2 + 4 + entry.bytes.length
-  const head = databaseOf(entry) === firstDatabase ? 2 + 4 : 2 + 4 + 4
+  const head = 2 + (entry.ms === undefined ? 0 : 6) + (kindOf(entry) === kinds.group ? 0 : 4) + 4
   return entry.records.reduce((sum, record) => sum + recordByteLength(record), head)
 }
 

@@ -42,6 +42,11 @@ export interface GroupEntry extends AppendId {
    * because other nodes apply it in one transaction whose commit marks the whole entry as applied.
    */
   readonly database?: DatabaseId
+  /**
+   * The origin node's Unix time when it appended the group, in ms. All of the transactions had asked to commit by then, and none had
+   * been acknowledged. Only a restore to a time uses it. Absent before cluster version 6.
+   */
+  readonly ms?: number
   readonly records: readonly WritesetRecord[]
 }
 

@@ -443,6 +443,7 @@ function openOrder(
       read: () => (isServing(base) ? later.order().read : null),
     }),
     mayKeepAlive: () => options.clusterVersion() >= clusterVersions['0.6.0'],
+    commitMs: () => (options.clusterVersion() >= clusterVersions['0.6.0'] ? options.wallClock() : undefined),
     numbers,
     node,
     incarnation,

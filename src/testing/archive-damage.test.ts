@@ -18,7 +18,8 @@ import {
 } from '../backup/index.ts'
 import { newKey } from '../backup/destination/encrypted.ts'
 import { archiveEntries } from '../backup/take-backup.ts'
-import { incarnation, nodeId, position } from '../core/ids.ts'
+import { encodeEntry } from '../core/entry.ts'
+import { incarnation, nodeId, position, xid } from '../core/ids.ts'
 import { openFileJournal } from '../journal/file/local.ts'
 import { allwriteBin } from './cluster.ts'
 import { run } from './tools.ts'
@@ -174,18 +175,31 @@ test('a follower rejects a journal that has other entries than the archive', asy
   equal((await readArchive(destination)).end, 40)
 })
 
+const beforeEachBatch = (journal: BackupOptions['journal'], run: (first: number) => void): void => {
+  const read = journal.read.bind(journal)
+  journal.read = async function* (from, options) {
+    for await (const batch of read(from, options)) {
+      run(batch[0]?.position ?? 0)
+      yield batch
+    }
+  }
+}
+
+const groupAt = (at: number, ms: number): Uint8Array => {
+  const [keys, early] = [new Uint8Array(), position(0)]
+  const changes = { kind: 'inline', bytes: keys } as const
+  const record = { xid: xid(1n), early, late: early, schemaChange: false, keys, changes }
+  return encodeEntry({ ...idOf(at), kind: 'group', ms, records: [record] })
+}
+
 test('a follower that was suspended records no commit times for the entries that it missed', async () => {
   const { destination } = await newArchive()
   await using journal = await newJournal()
   const stop = new AbortController()
   let [archived, now] = [0, 1_000]
-  const read = journal.read.bind(journal)
-  journal.read = async function* (from, options) {
-    for await (const batch of read(from, options)) {
-      if (batch[0]?.position === 42) now += 60_000
-      yield batch
-    }
-  }
+  beforeEachBatch(journal, (first) => {
+    if (first === 42) now += 60_000
+  })
   const following = followJournal({
     ...followerOptions(destination, journal, stop.signal),
     onState: (_, point) => void (archived = point.position),
@@ -206,6 +220,31 @@ test('a follower that was suspended records no commit times for the entries that
     frames.slice(-2).map(({ isLive }) => isLive),
     [true, false],
   )
+})
+
+test('a restore to a time includes a commit that the follower read only afterwards', async () => {
+  const { destination } = await newArchive()
+  await using journal = await newJournal()
+  const stop = new AbortController()
+  let [archived, now] = [0, 1_000]
+  beforeEachBatch(journal, (first) => {
+    if (first > 40) now = 4_000
+  })
+  const following = followJournal({
+    ...followerOptions(destination, journal, stop.signal),
+    onState: (_, point) => void (archived = point.position),
+    wallClock: () => now,
+  })
+  try {
+    await until('the follower is running', () => archived === 40)
+    await journal.append(idOf(41), groupAt(41, 2_000))
+    await journal.append(idOf(42), groupAt(42, 3_000))
+    await until('the follower reports position 42', () => archived === 42)
+  } finally {
+    stop.abort()
+    await following
+  }
+  equal((await chooseBackup(await readArchive(destination), { kind: 'time', ms: 2_500 })).to, 41)
 })
 
 test('the loss of the newest frame that a follower wrote is detected', async () => {

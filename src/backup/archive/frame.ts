@@ -6,7 +6,7 @@
  * | 0 | "AWB1" |
  * | 4 | u32 CRC-32C of all following bytes |
  * | 8 | u48 position of the first entry; u48 position of the last entry |
- * | 20 | u48 Unix time in ms by which all entries were durable |
+ * | 20 | u48 Unix time in ms by which all entries were committed |
  * | 26 | u8 compression: 1 Brotli, 2 Zstandard |
  * | 27 | u8 1 if the entries were read as they were committed, so that their times are known |
  * | 28 | compressed: u32 number of moments, each a u48 position and a u48 time; then the entries as records (journal/file/record.ts) |
@@ -30,7 +30,7 @@ export interface TimedPosition {
 export interface FrameHead {
   readonly first: Position
   readonly last: Position
-  /** The Unix time by which all entries were durable. */
+  /** The Unix time by which all entries were committed. */
   readonly ms: number
   /** True if the entries were read as they were committed, so that `moments` gives their commit times. */
   readonly isLive: boolean

@@ -1,6 +1,6 @@
 /**
- * Maps a timestamp to the position at which the journal ended at that time. The journal has no clock, so the archiver
- * records when entries arrived.
+ * Maps a timestamp to the position at which the journal ended at that time, from the times that the archiver has recorded
+ * (commit-times.ts).
  *
  * @module
  */

@@ -61,6 +61,8 @@ export interface GroupBuilderOptions {
   readonly signal: AbortSignal
   readonly onFatal: (error: Error) => void
   readonly pacer?: GroupPacer | undefined
+  /** Returns the Unix time for a group, in ms, or undefined if the cluster version allows none. */
+  readonly commitMs?: (() => number | undefined) | undefined
   /** Runs a function at the end of this turn of the event loop. The simulation replaces it. */
   readonly afterTurn?: ((run: () => void) => void) | undefined
 }
@@ -206,10 +208,12 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
     }
     const records: readonly WritesetRecord[] = group.map((pending) => pending.record)
     const database = group[0]?.database
+    const ms = options.commitMs?.()
     const { number, done } = append((id) => ({
       kind: 'group',
       ...id,
       ...(database === undefined ? {} : { database }),
+      ...(ms === undefined ? {} : { ms }),
       records,
     }))
     // Register the group now, before the journal reader can deliver its entry.

@@ -50,7 +50,7 @@ export interface OrderOptions
     Pick<ExecutorOptions, 'targetOf' | 'onBusy' | 'diagnosticApply'>,
     Pick<LocalRecordsOptions, 'committed'>,
     Pick<UploadsOptions, 'space' | 'mayKeepAlive' | 'whenOthersRead'>,
-    Pick<GroupBuilderOptions, 'afterTurn' | 'pacer'> {
+    Pick<GroupBuilderOptions, 'afterTurn' | 'pacer' | 'commitMs'> {
   readonly node: NodeId
   readonly incarnation: Incarnation
   readonly journal: Journal
@@ -166,15 +166,7 @@ export const createOrder = (options: OrderOptions): Order => {
     isOwn: (entry) => entry.node === node && entry.incarnation === incarnation,
     track: (at, entry, record) => remoteCommands.track(at, databaseOf(entry), record),
   })
-  const groups = createGroupBuilder({
-    journal,
-    node,
-    incarnation,
-    signal,
-    onFatal,
-    pacer: options.pacer,
-    afterTurn: options.afterTurn,
-  })
+  const groups = createGroupBuilder({ ...options, signal, onFatal })
   const chunks = createChunkTracker()
   const uploads = createUploads({ ...options, appendChunk: groups.chunk })
   const abortedAt: Order['abortedAt'] = (position) => certificationLog.remembered.aborted.get(position) ?? []
