@@ -18,7 +18,8 @@ import { until, untilSucceeds } from '#testing/wait.ts'
 import { useCluster } from '../system/rules-cluster.ts'
 
 const skip = needsCluster
-const bench = useCluster({ nodes: 3, args: ['--slot-wal', '64MB'] })
+// Each rebuild ends two WAL segments of its donor, and one node may be the donor twice.
+const bench = useCluster({ nodes: 3, args: ['--slot-wal', '96MB'] })
 
 let app: pg.Client
 beforeEach(async () => {
@@ -546,7 +547,7 @@ test('a slot without a consumer is lost at --slot-wal, and one that keeps up is 
   slots.use(await openSlot('followed', 'pgoutput'))
   const consume = `select from pg_logical_slot_get_binary_changes('followed', null, null, 'proto_version', '1', 'publication_names', 'nothing')`
   const lost = `select slot_name from pg_replication_slots where wal_status = 'lost'`
-  for (let round = 0; round < 8; round++) {
+  for (let round = 0; round < 12; round++) {
     await app.query(`insert into bulk select repeat('x', 1000000) from generate_series(1, 10)`)
     await app.query(consume)
   }
