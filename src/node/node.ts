@@ -91,8 +91,16 @@ const inconsistentMs = 2_000
 const farBehind = windowDefault
 /** The interval at which the progress of catching up is checked, in ms. */
 const catchUpPollMs = 2_000
-/** How long the topology is cached, in ms. It is read from a file, and consulted for every journal entry. */
-const topologyCacheMs = 250
+/** How long a value from the agent's configuration file is cached if every journal entry needs it, in ms. */
+const configCacheMs = 250
+
+const cachedConfig = <Value>(now: () => number, read: () => Value): (() => Value) => {
+  let cached: { readonly value: Value; readonly ms: number } | undefined
+  return () => {
+    if (cached === undefined || now() - cached.ms > configCacheMs) cached = { value: read(), ms: now() }
+    return cached.value
+  }
+}
 
 export interface NodeOptions {
   readonly node: NodeId
@@ -274,12 +282,7 @@ function createCore(options: NodeOptions, later: LaterParts) {
   const health: { state: NodeStatus['state']; note?: string } = { state: 'starting' }
   const donorLock = createDonorLock()
 
-  let cached: { readonly topology: Topology<NodeId>; readonly ms: number } | undefined
-  const topology = (): Topology<NodeId> => {
-    if (cached === undefined || options.now() - cached.ms > topologyCacheMs)
-      cached = { topology: topologyOf(options.placement()), ms: options.now() }
-    return cached.topology
-  }
+  const topology = cachedConfig(options.now, () => topologyOf(options.placement()))
   const keepsHistory = (): boolean => options.keepsPast === true || topology().hasRegions
 
   let failed = false
@@ -433,6 +436,7 @@ function openOrder(
     return first
   }
 
+  const recentVersion = cachedConfig(options.now, options.clusterVersion)
   return createOrder({
     keepResultsFrom,
     pacer: new GroupPacer({ now: options.now, runnableMs: () => processRunnableMs(process.pid) }),
@@ -443,7 +447,7 @@ function openOrder(
       read: () => (isServing(base) ? later.order().read : null),
     }),
     mayKeepAlive: () => options.clusterVersion() >= clusterVersions['0.6.0'],
-    commitMs: () => (options.clusterVersion() >= clusterVersions['0.6.0'] ? options.wallClock() : undefined),
+    commitMs: () => (recentVersion() >= clusterVersions['0.6.0'] ? options.wallClock() : undefined),
     numbers,
     node,
     incarnation,
