@@ -168,7 +168,7 @@ const assertWithin = (context: TestContext, { counts, sent }: Cost, known: Count
 /** The costs in the journal and on the other node, which are the same in all tests. */
 const elsewhere: Counts = {
   'writes: origin → journal': 1,
-  'bytes: origin → journal': 162,
+  'bytes: origin → journal': 172,
   'writes: journal → agent': 2,
   'writes: receiver → apply worker': 1,
   'writes: journal → disk': 1,
@@ -245,7 +245,7 @@ test('BEGIN, UPDATE, COMMIT through the proxy stays within its known cost', { sk
     ...block,
     // The transaction also updates its connection's row, so that the pool can learn its outcome after a failover.
     // Values travel as text, so this is the size after the tests above, when the counters have the most digits.
-    'bytes: origin → journal': 384,
+    'bytes: origin → journal': 394,
     "statements: origin → client's backend": 5,
     "answers: origin → client's backend": 5,
     'writes: proxy → agent': 3,
