@@ -22,8 +22,10 @@ const isFree = (port: number): Promise<boolean> =>
     server.listen(port, '127.0.0.1', () => server.close(() => resolve(true)))
   })
 
-/** The ports that this process has reserved. */
-const reserved = new Set<number>()
+/** The ports that this process has reserved, each with the time of its last reservation. */
+const reserved = new Map<number, number>()
+/** The time that a server may take to listen on its port, in ms. Until then, this process gives the port to no other. */
+const startMsMax = 120_000
 
 /**
  * Reserves a port against other test processes until this one exits, by listening on an abstract socket that is named
@@ -31,11 +33,16 @@ const reserved = new Set<number>()
  */
 const reserve = (port: number): Promise<boolean> =>
   new Promise((resolve) => {
-    if (reserved.has(port)) return resolve(true)
+    const reservedMs = reserved.get(port)
+    if (reservedMs !== undefined) {
+      const isReusable = performance.now() - reservedMs > startMsMax
+      if (isReusable) reserved.set(port, performance.now())
+      return resolve(isReusable)
+    }
     const server = createServer().unref()
     server.once('error', () => resolve(false))
     server.listen(`\0allwrite-test-port-${port}`, () => {
-      reserved.add(port)
+      reserved.set(port, performance.now())
       resolve(true)
     })
   })
