@@ -116,6 +116,31 @@ test('rows are applied as their writer, whatever its privileges, or the write is
   await bench.setUp('drop owned by holder; drop role holder')
 })
 
+test('a rewrite or a refresh builds an index that reads the role as its owner on every node', { skip }, async (t) => {
+  const writer = await open(t, 1, `${freshTable}; ${keyed('return current_user || pan')}; ${uniqueIndex}`, insertCard)
+  for (const sql of [
+    'alter table card add drawn float default random()',
+    'alter table card enable row level security; alter table card alter id type bigint',
+    'drop index card_key; create unique index card_key on card (keyed(pan)); alter table card add serial serial',
+  ]) {
+    await writer.query(sql)
+    await assertIndexed('', 'postgresa')
+  }
+  await writer.query('create materialized view cards as table card; create unique index on cards (id)')
+  await writer.query('create index on cards (keyed(pan))')
+  for (const how of ['', 'concurrently']) {
+    await writer.query('update card set drawn = random()')
+    await writer.query(`refresh materialized view ${how} cards`)
+    for (const node of [1, 2, 3]) {
+      const reader = await open(t, node, 'set enable_seqscan = off')
+      const found = await valueOf(reader, "select count(*)::int from cards where keyed(pan) = 'postgresa'")
+      assert.equal(found, 1, `n${node} ${how}`)
+    }
+  }
+  await writer.query('drop materialized view cards')
+  await assertSameCatalogs(bench.cluster())
+})
+
 test('an index cannot depend on something that only its node or session has', { skip }, async (t) => {
   const alias = "create function started() returns timestamptz immutable language internal as 'now'"
   const client = await open(t, 1, freshTable, view('login', "'x'"), alias)

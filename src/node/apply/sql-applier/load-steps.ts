@@ -2,7 +2,8 @@
  * Applies bulk loads (ADR 73). The data of one load goes to a single COPY, which stays open from one step to the next.
  *
  * COPY FROM STDIN cannot run inside a function, and so cannot run as the table's owner (as-owner.ts). If it could call
- * code of an owner that is not a superuser, the rows are inserted by statements instead.
+ * code of an owner that is not a superuser, the rows are inserted by statements instead. So are the rows of a rewritten
+ * table whose indexes read the role, because the origin has built those as the owner.
  *
  * @module
  */
@@ -19,7 +20,9 @@ import type { Settings } from './steps.ts'
 
 /** A speculative apply runs under REPEATABLE READ, while DDL can commit. */
 const mayCopySql = `SELECT (r.rolsuper OR $2 AND NOT allwrite.may_run_code(c.oid, '{}',
-         pg_catalog.current_setting('transaction_isolation') OPERATOR(pg_catalog.<>) 'read committed'))::pg_catalog.text AS allowed
+         pg_catalog.current_setting('transaction_isolation') OPERATOR(pg_catalog.<>) 'read committed'))::pg_catalog.text AS allowed,
+       CASE WHEN $3 AND r.rolsuper AND 'allwrite.writer' OPERATOR(pg_catalog.=) ANY (allwrite.observed_settings(c.oid))
+            THEN r.rolname END AS writer
   FROM pg_catalog.pg_class c JOIN pg_catalog.pg_roles r ON r.oid OPERATOR(pg_catalog.=) c.relowner
  WHERE c.oid OPERATOR(pg_catalog.=) $1::pg_catalog.regclass`
 
@@ -40,8 +43,8 @@ export interface LoadOptions {
   readonly freeze: boolean
   /** Returns false if DDL may have committed since the transaction began, which its snapshot would not show. */
   readonly isCatalogCurrent: () => boolean
-  /** Runs an INSERT as the table's owner. */
-  readonly insert: (statement: Statement) => Promise<void>
+  /** Runs an INSERT as the table's owner. @param writer the owner's name, if the agent's role cannot take its place */
+  readonly insert: (statement: Statement, writer?: string) => Promise<void>
 }
 
 const columnList = ({ columns }: Load): string =>
@@ -97,10 +100,13 @@ const insertSql = (load: Load, lines: Buffer): string => {
 export const openLoad = async (client: pg.Client, load: Load, options: LoadOptions): Promise<OpenLoad> => {
   const table = tableOf(load)
   await client.query(`LOCK TABLE ONLY ${table} IN ROW EXCLUSIVE MODE`)
-  const { rows } = await client.query<{ allowed: string }>(mayCopySql, [table, options.isCatalogCurrent()])
-  if (rows[0]?.allowed === 'true') return openCopy(client, load, options.freeze)
+  const values = [table, options.isCatalogCurrent(), load.existing]
+  const { rows } = await client.query<{ allowed: string; writer: string | null }>(mayCopySql, values)
+  const writer = rows[0]?.writer ?? undefined
+  if (rows[0]?.allowed === 'true' && writer === undefined) return openCopy(client, load, options.freeze)
   return {
-    write: (lines) => options.insert({ text: insertSql(load, lines), role: 'allwrite', settings: load.settings }),
+    write: (lines) =>
+      options.insert({ text: insertSql(load, lines), role: 'allwrite', settings: load.settings }, writer),
     end: () => Promise.resolve(),
     abort: () => Promise.resolve(),
   }

@@ -78,12 +78,12 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
   let version: number | undefined
 
   /** Inserts the rows of a bulk load, as the table's owner. */
-  const fill = async (table: string, { text, settings }: Statement): Promise<void> => {
+  const fill = async (table: string, { text, settings }: Statement, writer?: string): Promise<void> => {
     await session.useOriginSettings()
     for (const [name, value] of Object.entries(settings))
       await client.query('SELECT pg_catalog.set_config($1, $2, true)', [name, value])
     session.taint()
-    await (await asOwner.of(table)).change({ text, values: [] })
+    await (await asOwner.of(table, writer)).change({ text, values: [] })
     await session.untaint()
   }
 
@@ -109,7 +109,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
       {
         freeze: load.freeze && truncated.has(table),
         isCatalogCurrent: () => version !== undefined && version === schemaVersion(),
-        insert: (statement) => fill(table, statement),
+        insert: (statement, writer) => fill(table, statement, writer),
       },
     )
   }
