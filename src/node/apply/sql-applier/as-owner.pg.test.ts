@@ -32,3 +32,22 @@ test('code that a row invokes never runs with the agent’s privileges, even if 
   await client.query('COMMIT')
   deepEqual((await client.query('SELECT who FROM seen')).rows, [{ who: 'eve' }])
 })
+
+test('one transaction applies the rows of several writers to a table whose indexes do not read the role', async () => {
+  await using server = await startTestServer()
+  const client = await server.connect()
+  await client.query(`
+    CREATE ROLE shop; CREATE ROLE clerk; CREATE ROLE buyer;
+    CREATE TABLE audit (who text DEFAULT current_user);
+    ALTER TABLE audit OWNER TO shop;
+    BEGIN;
+    SET LOCAL session_replication_role = replica`)
+  const asOwner = createAsOwner(client)
+  for (const writer of ['clerk', undefined, 'buyer', 'shop', 'clerk']) {
+    const owner = await asOwner.of('public.audit', writer)
+    equal(await owner.change({ text: 'INSERT INTO public.audit DEFAULT VALUES', values: [] }), 1)
+  }
+  await asOwner.end()
+  await client.query('COMMIT')
+  deepEqual((await client.query('SELECT who, count(*)::int FROM audit GROUP BY 1')).rows, [{ who: 'shop', count: 5 }])
+})

@@ -74,7 +74,7 @@ const counting = (change: string, computed: readonly ColumnValues[]): string => 
 }
 
 export const createAsOwner = (client: pg.Client): AsOwner => {
-  /** Keyed by table and writer. Null if the owner is a superuser, like the agent. */
+  /** Keyed by table and writer. Null if that role needs no runner. */
   const tables = new Map<string, Opened | null>()
   /** The OIDs of removed runner functions, which later runners reuse (catalog/sql/apply/runners.sql). */
   const spare: string[] = []
@@ -84,7 +84,7 @@ export const createAsOwner = (client: pg.Client): AsOwner => {
     tables.clear()
   }
 
-  const open = async (table: string, writer: string | undefined): Promise<Opened | null> => {
+  const open = async (table: string, writer?: string): Promise<Opened | null> => {
     const key = writer === undefined ? table : `${table} ${writer}`
     const known = tables.get(key)
     if (known !== undefined) return known
@@ -127,7 +127,7 @@ export const createAsOwner = (client: pg.Client): AsOwner => {
 
   return {
     async of(table, writer) {
-      const opened = await open(table, writer)
+      const opened = (writer === undefined ? null : await open(table, writer)) ?? (await open(table))
       return opened === null ? superuser : ownerBy(opened)
     },
     async end() {

@@ -64,8 +64,9 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT pg_has_role(c.relowner, writer, 'SET, MEMBER WITH ADMIN OPTION') FROM pg_class c WHERE c.oid = target
 $$;
 
--- Like open_to_owner(), but the runner belongs to the role that wrote the rows, if the table's indexes depend on it
--- (capture/index-writes.sql). That role may have had only a column's privileges, and has passed row security already.
+-- Like open_to_owner(), but the runner belongs to the role that wrote the rows. Returns NULL unless the table's indexes
+-- depend on that role (capture/index-writes.sql). The role may have had only a column's privileges, and has passed row
+-- security already.
 CREATE OR REPLACE FUNCTION allwrite.open_to_writer(target regclass, spare oid, writer_name text) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -76,7 +77,7 @@ DECLARE
 BEGIN
   IF (allwrite.may_apply_as(target, writer)
     AND 'allwrite.writer' = ANY (allwrite.observed_settings(target))) IS NOT TRUE THEN
-    RETURN allwrite.open_to_owner(target, spare);
+    RETURN NULL;
   END IF;
   EXECUTE format('LOCK TABLE ONLY %s IN ROW EXCLUSIVE MODE', target);
   SELECT * INTO STRICT relation FROM pg_class WHERE oid = target;
