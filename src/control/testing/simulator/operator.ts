@@ -125,7 +125,7 @@ export class Operator {
     const begin = (): Promise<void> =>
       isPlain ? member.stop.begin() : member.stop.wait(() => undefined, world.scheduler.sleep(20_000))
     if (!(await attempt(() => begin().then(() => true)))) return
-    const granted = { isPlain, machines: member.data.etcd.registry.machines.length }
+    const granted = { host: host.name, isPlain, machines: member.data.etcd.registry.machines.length }
     await supervisor.life.delay()
     world.planned(`${host.name} stops`, member.data.etcd, sinceMs, () => supervisor.stop(), granted)
     await this.#pause(20_000)

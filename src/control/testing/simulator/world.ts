@@ -80,6 +80,7 @@ export interface Host<M> {
 }
 
 interface GrantedStop {
+  readonly host: string
   readonly isPlain: boolean
   /** The number of machines when the stop was granted. */
   readonly machines: number
@@ -191,13 +192,18 @@ export class World<M extends { readonly node: string; readonly isUp: boolean }> 
     // With fewer than three machines, the cluster does not promise to tolerate a stop.
     const isTolerant =
       Math.min(etcd.registry.machines.length, stop?.machines ?? Infinity) > 2 || text.includes('member')
-    const had = { quorum: isTolerant && this.hasQuorum(etcd), node: this.hasServingNode(etcd), copy: hasCopy() }
+    // A stop can take the quorum only from a machine that reaches it.
+    const hasQuorum = (): boolean =>
+      stop
+        ? this.running(etcd).some((one) => one.name !== stop.host && this.hasQuorum(etcd, one))
+        : this.hasQuorum(etcd)
+    const had = { quorum: isTolerant && hasQuorum(), node: this.hasServingNode(etcd), copy: hasCopy() }
     this.note(text)
     step()
     if (this.faultMs >= sinceMs || this.hosts.every(({ data }) => data?.etcd !== etcd)) return
     assert(!had.copy || hasCopy(), `${text}: the last copy is gone`)
     if (this.running(etcd).every(({ supervisor }) => stop?.isPlain && !supervisor?.member?.isUp)) return
-    assert(!had.quorum || this.hasQuorum(etcd), `${text}: the quorum is gone`)
+    assert(!had.quorum || hasQuorum(), `${text}: the quorum is gone`)
     assert(!had.node || this.hasServingNode(etcd) || !text.includes('node'), `${text}: the last serving node is gone`)
   }
 }
