@@ -144,6 +144,12 @@ export class FootprintBuilder {
     this.#effects.add(onOwner(role))
   }
 
+  /** Adds rows whose indexes read this role. The owners of their tables, which are unknown, must still be able to become it. */
+  writtenAs(role: string): void {
+    this.#appliedAs(role)
+    this.#hazard('any-role')
+  }
+
   /** Adds the names in a row. The stream prints them as they were at the row's LSN. */
   stores(names: StoredNames, lsn: number): void {
     this.#began = lsn
@@ -276,6 +282,7 @@ export class FootprintBuilder {
       if (database !== undefined) this.#effect('all-ddl-by-name', [database])
     }
     this.#exclusive('role', affected)
+    this.#effect('any-role')
     this.#hazard('role-administered', affected)
   }
 

@@ -46,6 +46,7 @@ import {
 import { parseCopyRows } from '../catalog/copy-text.ts'
 import { identifierColumns, rejectLocalValues } from '../catalog/object-identifiers.ts'
 import { describeStatement, mayNeedValidIndex } from '../catalog/describe-ddl.ts'
+import { writerSetting } from '../catalog/sql/value-settings.ts'
 import { isCommandTable, type FootprintBuilder } from './footprint.ts'
 import type { RecordKeys } from './keys.ts'
 import { assignedOids, roleNames, schemaNames } from './schema-names.ts'
@@ -273,6 +274,11 @@ class Translator implements FrameReader {
     if (searchPath !== undefined) out.add(sessionMessage(MessageType.searchPath, searchPath))
     if (settings !== undefined) out.add(sessionMessage(MessageType.settings, settings))
     if (options.past !== undefined) out.add(authorMessage(options.past.author))
+    const writer = settings?.[writerSetting]
+    if (writer !== undefined) {
+      options.keys.schema(roleNames(writer))
+      this.#ensureFootprint()?.writtenAs(writer)
+    }
   }
 
   get together(): boolean {

@@ -135,6 +135,7 @@ export const installSchema = async (
     sqlFile('catalog/sql/cdc/replica-identity.sql'),
     sqlFile('catalog/sql/apply/runners.sql', { applyMark }),
     sqlFile('catalog/sql/apply/owners.sql', { applyMark }),
+    sqlFile('catalog/sql/apply/constant-calls.sql'),
     sqlFile('catalog/sql/apply/live-rows.sql'),
     sqlFile('catalog/sql/ddl/oids.sql'),
     sqlFile('catalog/sql/ddl/oid-lists.sql', { copySchemaPrefix }),

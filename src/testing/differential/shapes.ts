@@ -344,6 +344,12 @@ export const traits: Shapes = {
     }),
   },
   owner: { weight: 3, make: () => ({ settings: ['SET ROLE app'] }) },
+  'column-privileges': {
+    make: () => ({
+      settings: ['SET ROLE app'],
+      afterRows: ['REVOKE UPDATE ON t FROM app', 'GRANT UPDATE (n) ON t TO app'],
+    }),
+  },
   'forced-row-security': {
     weight: 2,
     make: ({ use, random }) => ({

@@ -11,6 +11,7 @@ import type pg from 'pg'
 import { AllwriteError } from '../../../core/errors.ts'
 import type { Relation } from '../../../wire/pgoutput/messages.ts'
 import { identifierTypes } from '../../catalog/object-identifiers.ts'
+import { writerSetting } from '../../catalog/sql/value-settings.ts'
 import type { ApplySession } from './apply-session.ts'
 import type { AsOwner } from './as-owner.ts'
 import type { CheckBypass, WaivedChecks } from './check-bypass.ts'
@@ -31,9 +32,6 @@ import { isHiddenWrite } from './waivers.ts'
 
 /** The agent's own tables have a known, valid structure and call no user code. */
 export const agentSchema = 'allwrite'
-
-/** The role that wrote a record's rows, if an index depends on it (catalog/sql/capture/index-writes.sql). */
-const writerSetting = 'allwrite.writer'
 
 /** Returns the delete at `index` and the following insert, if they move a row to another partition. */
 const moveAt = (steps: readonly Step[], index: number): Pick<Move, 'from' | 'to'> | undefined => {
@@ -63,6 +61,9 @@ const ownColumns: Columns = {
   namesObjects: false,
   uniques: 1,
 }
+
+const columnsSql = `SELECT *, (SELECT allwrite.folds_context($1::pg_catalog.regclass)::pg_catalog.text) AS folds
+  FROM allwrite.applied_columns($1, $2)`
 
 /** The stream's own key flags apply unless it identifies rows by all of their columns. */
 const keysOf = ({ identity }: Relation, { key }: Columns): Columns['key'] => (identity === 'f' ? key : undefined)
@@ -113,6 +114,17 @@ export const createRowSteps = (
   const columns = new Map<string, Columns>()
   /** Settles when the last statement sent and all earlier ones have completed. */
   let sent = Promise.resolve()
+  /** The tables for which the backend may keep results of constant calls (catalog/sql/apply/constant-calls.sql). */
+  const folding = new Set<string>()
+  /** The context in which those results are valid. */
+  let foldedIn = ''
+
+  const discardFolded = async (writer?: string): Promise<void> => {
+    if (folding.size === 0) return
+    const context = JSON.stringify([folding.size, writer, session.settingsInForce])
+    if (context !== foldedIn) await client.query('SELECT allwrite.discard_folded($1)', [[...folding]])
+    foldedIn = context
+  }
 
   const columnsOf = async (table: string, { schema }: Relation): Promise<Columns> => {
     if (schema === agentSchema) return ownColumns
@@ -125,7 +137,9 @@ export const createRowSteps = (
         key: string
         names: string
         uniques: string
-      }>('SELECT * FROM allwrite.applied_columns($1, $2)', [table, identifierTypes])
+        folds: string
+      }>(columnsSql, [table, identifierTypes])
+      if (rows[0]?.folds === 'true') folding.add(table)
       const generated = rows.filter((row) => row.generated === 's')
       const key = rows.flatMap((row) => (row.key === 'true' ? row.name : []))
       known = {
@@ -220,6 +234,7 @@ export const createRowSteps = (
     session.taint()
     await session.useOriginSettings()
     await session.joinByIndex(byIndex)
+    await discardFolded(writer)
     const owner = await asOwner.of(table, writer)
     const change = async (): Promise<void> => {
       const met = sql === undefined ? 0 : await owner.change(sql, computed)
@@ -244,6 +259,7 @@ export const createRowSteps = (
           session.taint()
           await session.useDefaultSettings()
           await session.joinByIndex(false)
+          await discardFolded()
           const owner = await asOwner.of(table)
           const found = await owner.value({
             text: `SELECT pg_catalog.json_agg(s)::pg_catalog.text FROM (${text}) AS s`,
@@ -271,6 +287,10 @@ export const createRowSteps = (
       sent = Promise.resolve()
       return last
     },
-    forget: () => columns.clear(),
+    forget() {
+      columns.clear()
+      folding.clear()
+      foldedIn = ''
+    },
   }
 }

@@ -36,6 +36,9 @@ export const rowSettings = {
   lc_time: 'C.UTF-8',
 } as const
 
+/** A record's settings also name the role that wrote its rows, if an index depends on it (capture/index-writes.sql). */
+export const writerSetting = 'allwrite.writer'
+
 /**
  * The SET clauses for a function that writes rows from their lossless text, and prints none. That text parses alike
  * under all {@link rowSettings}, so they keep the session's values, which the functions of indexes may read.

@@ -354,11 +354,13 @@ const collision: Conflict = { table: '', key: undefined, winner: undefined, posi
  * - The same applies to an IF NOT EXISTS statement that still fails on an existing relation or its row type. Any other
  *   statement just gets the same error again.
  * - If a row moved to another partition while the statement waited for it, a retry finds it there.
+ * - GRANT and REVOKE take no lock that excludes the applier, which may update the same catalog row (ADR 47).
  *
  * @returns the number of retries allowed for this error before it is reported to the client
  */
 function collisionsOf({ sqlState, schema, routine }: ErrorFields): number {
   if (sqlState === '40001' && rowMovers.has(routine ?? '')) return retriesMax
+  if (sqlState === 'XX000' && routine === 'simple_heap_update') return retriesMax
   if (sqlState === '23505' && schema === 'pg_catalog') return 5
   return sqlState === '42P07' || sqlState === '42710' ? 2 : 0
 }

@@ -15,45 +15,48 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.owner_lacks(oid, oid) FROM PUBLIC;
 
--- Returns NULL if the owner is a superuser, and otherwise a JSON object. call: a query runner that belongs to the
--- owner. oid: its OID, which can be passed as `spare` once it is dropped. undo: the statements that revert all of this,
--- in order. Another backend may have its own runner for the same table.
+-- Gives a role a runner, these privileges on the table, USAGE on its schema, and an exemption from row security.
+-- Returns a JSON object. call: the runner. oid: its OID, which can be passed as `spare` once it is dropped. undo: the
+-- statements that revert all of this, in order. Another backend may have its own runner for the same table.
+-- It restores the ACLs as they were, because REVOKE would also remove the role's privileges on columns.
+CREATE OR REPLACE FUNCTION allwrite.open_to(target regclass, role oid, privileges text[], kind text, spare oid) RETURNS jsonb
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+  called text := concat_ws('_', kind, target::oid, role, allwrite.raw_pg_backend_pid());
+  undo text[] := ARRAY[format('DROP FUNCTION allwrite.%s(text)', called)];
+  relation pg_class; schema pg_namespace;
+BEGIN
+  SELECT * INTO STRICT relation FROM pg_class WHERE oid = target;
+  IF relation.relrowsecurity AND (relation.relforcerowsecurity OR relation.relowner <> role)
+     OR EXISTS (SELECT FROM unnest(privileges) p WHERE NOT has_table_privilege(role, target, p)) THEN
+    -- Wait for concurrent changes to the table's definition, which would update the same catalog row.
+    IF relation.relkind <> 'm' THEN EXECUTE format('LOCK TABLE ONLY %s IN ROW EXCLUSIVE MODE', target); END IF;
+    UPDATE pg_class SET relrowsecurity = false,
+           relacl = coalesce(relacl, acldefault('r', relowner))
+             || makeaclitem(role, relowner, array_to_string(privileges, ','), false)
+     WHERE oid = target RETURNING old.* INTO STRICT relation;
+    undo := undo || format('UPDATE pg_catalog.pg_class SET relrowsecurity = %L, relacl = %L WHERE oid = %s',
+                           relation.relrowsecurity, relation.relacl, relation.oid);
+  END IF;
+  IF NOT has_schema_privilege(role, relation.relnamespace, 'USAGE') THEN
+    UPDATE pg_namespace SET nspacl = coalesce(nspacl, acldefault('n', nspowner))
+      || makeaclitem(role, nspowner, 'USAGE', false)
+     WHERE oid = relation.relnamespace RETURNING old.* INTO STRICT schema;
+    undo := undo || format('UPDATE pg_catalog.pg_namespace SET nspacl = %L WHERE oid = %s', schema.nspacl, schema.oid);
+  END IF;
+  RETURN jsonb_build_object('call', 'allwrite.' || called, 'undo', undo,
+                            'oid', allwrite.make_runner('allwrite.run_query(text)', called::name, role, spare));
+END $$;
+REVOKE ALL ON FUNCTION allwrite.open_to(regclass, oid, text[], text, oid) FROM PUBLIC;
+
+-- Calls open_to() for the table's owner. Returns NULL if the owner is a superuser.
 DROP FUNCTION IF EXISTS allwrite.open_to_owner(regclass);
 CREATE OR REPLACE FUNCTION allwrite.open_to_owner(target regclass, spare oid) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
-DECLARE own record; called text := 'as_owner_' || target::oid || '_' || allwrite.raw_pg_backend_pid(); call text := 'allwrite.' || called; runner oid; undo text[];
+DECLARE owner oid := (SELECT r.oid FROM pg_class c JOIN pg_authid r ON r.oid = c.relowner WHERE c.oid = target AND NOT r.rolsuper);
 BEGIN
-  SELECT r.oid AS owner, r.rolname AS role, c.relforcerowsecurity AS forced, allwrite.owner_lacks(c.oid, r.oid) AS lacks,
-         n.oid AS schema_oid, n.nspname AS schema, NOT has_schema_privilege(r.oid, n.oid, 'USAGE') AS lacks_schema
-    INTO own
-    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_roles r ON r.oid = c.relowner
-   WHERE c.oid = target AND NOT r.rolsuper;
-  IF NOT FOUND THEN RETURN NULL; END IF;
-  runner := allwrite.make_runner('allwrite.run_query(text)', called::name, own.owner, spare);
-  undo := ARRAY[format('DROP FUNCTION %s(text)', call)];
-  IF own.lacks IS NOT NULL OR own.forced THEN
-    -- Wait for concurrent changes to the table's definition or privileges, which would update the same catalog row.
-    EXECUTE format('LOCK TABLE ONLY %s IN ROW EXCLUSIVE MODE', target);
-    PERFORM FROM pg_class WHERE oid = target FOR UPDATE;
-  END IF;
-  IF own.lacks IS NOT NULL THEN
-    EXECUTE format('GRANT %s ON TABLE %s TO %I', own.lacks, target, own.role);
-    undo := undo || format('REVOKE %s ON TABLE %s FROM %I', own.lacks, target, own.role);
-  END IF;
-  IF own.forced THEN
-    UPDATE pg_class SET relforcerowsecurity = false WHERE oid = target;
-    undo := undo || format('UPDATE pg_catalog.pg_class SET relforcerowsecurity = true WHERE oid = %s', target::oid);
-  END IF;
-  IF own.lacks_schema THEN
-    PERFORM FROM pg_namespace WHERE oid = own.schema_oid FOR UPDATE;
-    undo := undo || format('REVOKE USAGE ON SCHEMA %I FROM %I', own.schema, own.role);
-    -- A schema on which nothing was ever granted has a NULL ACL, which must be restored.
-    IF (SELECT nspacl IS NULL FROM pg_namespace WHERE oid = own.schema_oid) THEN
-      undo := undo || format('UPDATE pg_catalog.pg_namespace SET nspacl = NULL WHERE oid = %s', own.schema_oid);
-    END IF;
-    EXECUTE format('GRANT USAGE ON SCHEMA %I TO %I', own.schema, own.role);
-  END IF;
-  RETURN jsonb_build_object('call', call, 'oid', runner, 'undo', undo);
+  IF owner IS NULL THEN RETURN NULL; END IF;
+  RETURN allwrite.open_to(target, owner, '{SELECT, INSERT, UPDATE, DELETE, TRUNCATE}', 'as_owner', spare);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.open_to_owner(regclass, oid) FROM PUBLIC;
 
@@ -64,39 +67,17 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT pg_has_role(c.relowner, writer, 'SET, MEMBER WITH ADMIN OPTION') FROM pg_class c WHERE c.oid = target
 $$;
 
--- Like open_to_owner(), but the runner belongs to the role that wrote the rows. Returns NULL unless the table's indexes
--- depend on that role (capture/index-writes.sql). The role may have had only a column's privileges, and has passed row
--- security already.
+-- Calls open_to() for the role that wrote the rows. Returns NULL unless the table's indexes depend on that role
+-- (capture/index-writes.sql). The role may have had only a column's privileges, and has passed row security already.
 CREATE OR REPLACE FUNCTION allwrite.open_to_writer(target regclass, spare oid, writer_name text) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-  writer oid := (SELECT r.oid FROM pg_roles r WHERE r.rolname = writer_name);
-  called text := concat_ws('_', 'as_writer', target::oid, writer, allwrite.raw_pg_backend_pid());
-  undo text[] := ARRAY[format('DROP FUNCTION allwrite.%s(text)', called)];
-  relation pg_class; schema pg_namespace;
+DECLARE writer oid := (SELECT r.oid FROM pg_roles r WHERE r.rolname = writer_name);
 BEGIN
   IF (allwrite.may_apply_as(target, writer)
     AND 'allwrite.writer' = ANY (allwrite.observed_settings(target))) IS NOT TRUE THEN
     RETURN NULL;
   END IF;
-  EXECUTE format('LOCK TABLE ONLY %s IN ROW EXCLUSIVE MODE', target);
-  SELECT * INTO STRICT relation FROM pg_class WHERE oid = target;
-  IF relation.relrowsecurity OR allwrite.owner_lacks(target, writer) ~ 'SELECT|INSERT|UPDATE' THEN
-    UPDATE pg_class SET relrowsecurity = false,
-           relacl = coalesce(relacl, acldefault('r', relowner))
-             || makeaclitem(writer, relowner, 'SELECT, INSERT, UPDATE', false)
-     WHERE oid = target RETURNING old.* INTO STRICT relation;
-    undo := undo || format('UPDATE pg_catalog.pg_class SET relrowsecurity = %L, relacl = %L WHERE oid = %s',
-                           relation.relrowsecurity, relation.relacl, relation.oid);
-  END IF;
-  IF NOT has_schema_privilege(writer, relation.relnamespace, 'USAGE') THEN
-    UPDATE pg_namespace SET nspacl = coalesce(nspacl, acldefault('n', nspowner))
-      || makeaclitem(writer, nspowner, 'USAGE', false)
-     WHERE oid = relation.relnamespace RETURNING old.* INTO STRICT schema;
-    undo := undo || format('UPDATE pg_catalog.pg_namespace SET nspacl = %L WHERE oid = %s', schema.nspacl, schema.oid);
-  END IF;
-  RETURN jsonb_build_object('call', 'allwrite.' || called, 'undo', undo,
-                            'oid', allwrite.make_runner('allwrite.run_query(text)', called::name, writer, spare));
+  RETURN allwrite.open_to(target, writer, '{SELECT, INSERT, UPDATE}', 'as_writer', spare);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.open_to_writer(regclass, oid, text) FROM PUBLIC;
 

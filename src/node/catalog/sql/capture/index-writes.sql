@@ -111,6 +111,12 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = 
      WHERE p.partrelid = ANY (ARRAY(SELECT pg_partition_ancestors(relation)::oid))) e (tree)
 $$;
 
+-- Returns whether an expression calls the function without a column.
+CREATE OR REPLACE FUNCTION allwrite.has_constant_call(trees text, function oid) RETURNS boolean
+LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT replace(trees, '{VAR ', '|') ~ ('funcid ' || function || ' [^|]*[)>] :location')
+$$;
+
 -- Returns the custom settings that PostgreSQL may read without a row, when it folds the constant calls of expressions.
 -- These are the calls without a column, and any in SQL functions and argument defaults (statement/named-relations.ts).
 CREATE OR REPLACE FUNCTION allwrite.folded_settings(trees text) RETURNS text[]
@@ -119,7 +125,7 @@ DECLARE names text[];
 BEGIN
   SELECT array_agg(DISTINCT n) INTO names FROM pg_proc p, allwrite.reachable_code(ARRAY[p.oid]) c, unnest(c.reads) n
    WHERE p.oid = ANY (ARRAY(SELECT allwrite.tree_functions(trees))) AND n ~ '^(?!allwrite\.)\w+\.'
-     AND (replace(trees, '{VAR ', '|') ~ ('funcid ' || p.oid || ' [^|]*[)>] :location')
+     AND (allwrite.has_constant_call(trees, p.oid)
           OR c.function <> p.oid
              AND (p.pronargdefaults > 0 OR p.prolang = (SELECT oid FROM pg_language WHERE lanname = 'sql')));
   RETURN names;
@@ -259,8 +265,9 @@ BEGIN
     RAISE EXCEPTION 'role "%" cannot write to %, because an index or partition key depends on the role', current_user,
       relation
       USING ERRCODE = '0A000', DETAIL = 'Other nodes apply rows only as a role that the table''s owner can become.',
-        HINT = (SELECT format('Run GRANT %I TO %s, or make the function SECURITY DEFINER.', current_user,
-          c.relowner::regrole)
+        HINT = (SELECT CASE WHEN c.relowner = 'pg_database_owner'::regrole THEN 'Give the table another owner'
+                            ELSE format('Run GRANT %I TO %s', current_user, c.relowner::regrole) END
+                       || ', or make the function SECURITY DEFINER.'
                   FROM pg_class c WHERE c.oid = relation);
   END IF;
 END $$;
