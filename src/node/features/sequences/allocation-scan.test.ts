@@ -13,6 +13,7 @@ const cases: Record<string, readonly string[]> = {
   'with a as (insert into x.t select 1 returning id) insert into u select id from a': ['x.t', 'u'],
   [`select nextval('public.s'::regclass)`]: ['public.s'],
   'copy größe (a) from stdin': ['größe'],
+  'insert into ग्राहक values (1)': ['ग्राहक'],
   'update t set a = 1': [],
   'update t set a = default': ['t'],
   'lock table t': [],
@@ -31,6 +32,12 @@ test('for a statement that runs opaque code, called functions and tables with tr
   assert.deepEqual(findAllocatingNames(statement('update only t set a = 1', true)), ['*t'])
   assert.deepEqual(findAllocatingNames(statement('delete from "T" where a = 1', true)), ['*"T"', '?"T"'])
   assert.deepEqual(findAllocatingNames(statement('select a, b from s.v, w join x on true', true)), ['?s.v', '?w', '?x'])
+})
+
+test('a name never has part of a character of a multibyte client encoding', () => {
+  const kana = Buffer.from([0xa4, 0xe9]).toString('latin1')
+  assert.deepEqual(findAllocatingNames(statement(`execute q${kana} (1)`, true)), [`q${kana}`])
+  assert.deepEqual(findAllocatingNames(statement(`${' '.repeat(16_370)}insert into t${kana}`, true)), ['t'])
 })
 
 test('long SQL strings without names are scanned quickly', () => {

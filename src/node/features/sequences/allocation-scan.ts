@@ -18,10 +18,9 @@ export const everySequence = '*every sequence'
 /** Stands for the functions of all event triggers. */
 export const eventTriggers = '*event triggers'
 
-const dialects = {
-  javascript: { letter: String.raw`[\p{L}_]`, inside: String.raw`[\p{L}\p{N}_$]` },
-  postgresql: { letter: '[[:alpha:]_]', inside: '[[:alnum:]_$]' },
-} as const
+/** As in PostgreSQL's lexer, every character outside ASCII is a letter. The server's regular expressions use these classes too. */
+const letter = String.raw`[^\u0000-\u0040\u005b-\u005e\u0060\u007b-\u007f]`
+const inside = String.raw`[^\u0000-\u0023\u0025-\u002f\u003a-\u0040\u005b-\u005e\u0060\u007b-\u007f]`
 
 /**
  * Returns a pattern with four capture groups:
@@ -34,8 +33,7 @@ const dialects = {
  *
  * The pattern scans each word once, however long it is.
  */
-export const allocationPattern = (dialect: keyof typeof dialects): string => {
-  const { letter, inside } = dialects[dialect]
+export const allocationPattern = (): string => {
   const identifier = `(?:"[^"]+"|${letter}${inside}*(?!${inside}))`
   const name = String.raw`(${identifier}(?:\s*\.\s*${identifier})?)`
   const selects = String.raw`(?:last_value|is_called)[^;(']{0,48}\sfrom\s+`
@@ -50,33 +48,40 @@ export const allocationPattern = (dialect: keyof typeof dialects): string => {
 }
 
 /** Returns a pattern whose group is a name that may be an item of a FROM clause. */
-export const fromItemPattern = (dialect: keyof typeof dialects): string => {
-  const { letter, inside } = dialects[dialect]
+export const fromItemPattern = (): string => {
   const identifier = `(?:"[^"]{1,63}"|${letter}${inside}*(?!${inside}))`
   const start = String.raw`(?:(?<!${inside})(?:from|join|table)(?!${inside})|,)`
   return String.raw`${start}\s*(?:only\s+)?(?!(?:from|join|table)\s)(${identifier}(?:\.${identifier})?)`
 }
 
-const fromItem = new RegExp(fromItemPattern('javascript'), 'giu')
-const allocationRegExp = new RegExp(allocationPattern('javascript'), 'giu')
+const fromItem = new RegExp(fromItemPattern(), 'giu')
+const allocationRegExp = new RegExp(allocationPattern(), 'giu')
 const inserting = /\b(?:into|copy|nextval|default|alter\s+sequence|alter\s+table\b.*\btype)\b/is
 /** How much of a statement is scanned. Row data follows the names. */
 const charactersMax = 16_384
+
+/** Ends in ASCII, because the text of a multibyte client encoding is decoded byte by byte. */
+const headOf = (text: string): string => {
+  let end = charactersMax
+  if (text.length <= end) return text
+  while (end > 0 && text.codePointAt(end - 1)! > 0x7f) end--
+  return text.slice(0, end)
+}
 
 const none: readonly string[] = []
 
 const read = (text: string): readonly string[] => {
   const names = new Set<string>()
   // UPDATE … SET id = DEFAULT.
-  const fires = /\bdefault\b/i.test(text.slice(0, charactersMax)) ? '' : '*'
-  for (const [, inserted, changed, sequence, called] of text.slice(0, charactersMax).matchAll(allocationRegExp)) {
+  const fires = /\bdefault\b/i.test(headOf(text)) ? '' : '*'
+  for (const [, inserted, changed, sequence, called] of headOf(text).matchAll(allocationRegExp)) {
     names.add(inserted ?? sequence ?? called ?? (changed === undefined ? everySequence : `${fires}${changed}`))
   }
   return names.size === 0 ? none : [...names]
 }
 
 const readFromItems = (text: string): string[] => {
-  const [clauses = ''] = /\b(?:from|table)\b.*/is.exec(text.slice(0, charactersMax)) ?? []
+  const [clauses = ''] = /\b(?:from|table)\b.*/is.exec(headOf(text)) ?? []
   // reading/statement.ts has already dealt with these sequences.
   const rest = text.includes('allwrite.scanned_position(') ? clauses.replaceAll(/FROM ONLY \S+/g, '') : clauses
   return [...new Set([...rest.matchAll(fromItem)].map(([, name]) => `?${name}`))]
@@ -100,7 +105,7 @@ export const findAllocatingNames = (statement: ClassifiedStatement | undefined):
       statement.kind === 'copy_in' ||
       (statement.opaque && !statement.ddl) ||
       (statement.provenCode === true && statement.sequences?.length !== 0) ||
-      inserting.test(statement.text.slice(0, charactersMax))
+      inserting.test(headOf(statement.text))
     names = may ? read(statement.text) : none
     if (mayScanSequences(statement)) names = [...names, ...readFromItems(statement.text)]
     if (statement.kind === 'write' && statement.ddl) names = [...names, eventTriggers]

@@ -199,13 +199,13 @@ export const sequences: Feature = {
     sqlFile('features/sequences/ranges.sql'),
     sqlFile('features/sequences/like.sql'),
     sqlFile('features/sequences/reading/scans.sql', {
-      allocationPattern: allocationPattern('postgresql'),
-      fromItem: fromItemPattern('postgresql'),
+      allocationPattern: allocationPattern(),
+      fromItem: fromItemPattern(),
       everySequence,
     }),
     sqlFile('features/sequences/active-range.sql', {
       aboutOrder: orderUpcall,
-      allocationPattern: allocationPattern('postgresql'),
+      allocationPattern: allocationPattern(),
       eventTriggers,
       everySequence,
     }),
