@@ -97,7 +97,7 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
     ],
     error: /^E 40001 # .* DETAIL: Table "\w+\.counter" was changed by another node/,
     applies: (now) =>
-      (now.profile.target === 'all nodes' || mayHaveMoved(now)) && now.history.includes("val('@.counter'"),
+      (now.profile.target === 'all nodes' || mayHaveMoved(now)) && /val(ue)?\('@\.counter'/.test(now.history),
   },
   {
     name: 'a transaction outlasts a planned move, and conflicts with the new write node',
