@@ -40,6 +40,53 @@ test('an owner keeps its privileges on columns when other nodes apply its rows',
   await assertSameCatalogs(bench.cluster())
 })
 
+test('an empty ACL stays valid when other nodes apply rows as the owner', { skip }, async (t) => {
+  await bench.setUp(
+    'create role keeper; create schema vault authorization keeper; create table vault.box (id int primary key)',
+    'alter table vault.box owner to keeper; revoke all on vault.box from keeper; revoke all on schema vault from keeper',
+  )
+  await open(t, 1, 'insert into vault.box values (1)', 'update vault.box set id = 2')
+  const allowed = await onEveryNode(
+    '',
+    "select has_table_privilege('keeper', 'vault.box', 'select') or has_schema_privilege('keeper', 'vault', 'usage') from vault.box",
+  )
+  assert.deepEqual(allowed, [[false], [false], [false]])
+  await bench.setUp('grant usage on schema vault to keeper; grant select on vault.box to keeper')
+  await assertSameCatalogs(bench.cluster())
+})
+
+test('a row moves to the partition of its own session', { skip }, async (t) => {
+  await bench.setUp(
+    "set app.site = ''; create function site() returns text immutable return current_setting('app.site')",
+    'create table parcel (id int, state text) partition by list ((site() || state))',
+    "create table a_sent partition of parcel for values in ('asent'); create table others partition of parcel default",
+    "create table b_sent partition of parcel for values in ('bsent')",
+  )
+  for (const [id, site] of ['a', 'b'].entries()) {
+    const client = await open(t, 1, `set app.site = ${site}`, `insert into parcel values (${id}, 'new')`)
+    await client.query(`update parcel set state = 'sent' where id = ${id}`)
+  }
+  const found = await onEveryNode("set app.site = ''", 'select tableoid::regclass::text from parcel order by id')
+  for (const partitions of found) assert.deepEqual(partitions, ['a_sent', 'b_sent'])
+  await bench.setUp("set app.site = ''", 'drop table parcel')
+})
+
+test('a rebuild evaluates a call without a column again on every node', { skip }, async (t) => {
+  await bench.setUp(
+    "create table salt as select 'old' as value; create table token (name text)",
+    "create function stored_salt() returns text immutable language sql as 'select value from public.salt'",
+    "create function set_salt() returns text immutable return current_setting('app.salt')",
+  )
+  for (const key of ['name || set_salt()', 'name || stored_salt()']) {
+    await open(t, 1, 'set app.salt = old', "update salt set value = 'old'", `create index salted on token ((${key}))`)
+    await open(t, 1, 'set app.salt = old', "insert into token values ('a')", "update token set name = 'b'")
+    await open(t, 1, 'set app.salt = new', "update salt set value = 'new'", 'reindex table token')
+    const found = await onEveryNode('set app.salt = new', `select name from token where ${key} = 'bnew'`)
+    assert.deepEqual(found, [['b'], ['b'], ['b']], key)
+    await open(t, 1, 'set app.salt = new', 'drop index salted', 'truncate token')
+  }
+})
+
 test('a call without a column gives each row the value of its own session', { skip }, async (t) => {
   await bench.setUp(
     "create role north; create role south; set app.branch = ''",

@@ -76,6 +76,8 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
   const { schemaVersion = () => 0 } = options
   /** The schema version from before the transaction's snapshot. */
   let version: number | undefined
+  /** True if the backend may have results of constant calls from other steps than the last statements. */
+  let mayHaveFolded = true
 
   /** Inserts the rows of a bulk load, as the table's owner. */
   const fill = async (table: string, { text, settings }: Statement, writer?: string): Promise<void> => {
@@ -136,6 +138,8 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     await bypass.end()
     await asOwner.end()
     rows.forget()
+    if (mayHaveFolded) await client.query('SELECT allwrite.discard_all_folded()')
+    mayHaveFolded = false
     await bypass.beginStatement(waived)
     for (const sql of statementsFor({ ...statement, settings: { ...statement.settings, ...overrides } }))
       await client.query(sql)
@@ -190,6 +194,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
       return 1
     }
     if (loading !== undefined) await endLoad()
+    mayHaveFolded ||= step.kind !== 'statement'
     if (step.kind !== 'insert' && step.kind !== 'change') {
       await runOther(step, waived)
       return 1
@@ -201,6 +206,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
 
   const run = async (records: readonly Changes[], waived: ReadonlySet<WaivedChecks>): Promise<boolean> => {
     rows.forget()
+    mayHaveFolded = true
     unsettled = false
     settled.clear()
     truncated.clear()

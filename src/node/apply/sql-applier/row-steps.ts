@@ -207,6 +207,8 @@ export const createRowSteps = (
     const to = moveAt(steps, index)?.to
     if (to?.movedWithin === undefined || step.kind !== 'change') return undefined
     const { all: columns, generated, identities } = await columnsOf(to.movedWithin, to.relation)
+    // A backend never evaluates the constant calls of a partition key again, so it could choose another partition.
+    if (folding.has(to.movedWithin)) return undefined
     const root = { table: to.movedWithin, columns, generated }
     const keys = keysOf(step.relation, await columnsOf(step.table, step.relation))
     const sought = buildRowSearchKey(step.relation, step.change, keys, generated)

@@ -15,6 +15,12 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.owner_lacks(oid, oid) FROM PUBLIC;
 
+-- Returns an expression for an ACL. An empty ACL must have one dimension, which a literal cannot express.
+CREATE OR REPLACE FUNCTION allwrite.acl_sql(acl aclitem[]) RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT CASE WHEN cardinality(acl) = 0 THEN 'pg_catalog.acldefault(''c'', 0)' ELSE quote_nullable(acl) END
+$$;
+
 -- Gives a role a runner, these privileges on the table, USAGE on its schema, and an exemption from row security.
 -- Returns a JSON object. call: the runner. oid: its OID, which can be passed as `spare` once it is dropped. undo: the
 -- statements that revert all of this, in order. Another backend may have its own runner for the same table.
@@ -35,14 +41,15 @@ BEGIN
            relacl = coalesce(relacl, acldefault('r', relowner))
              || makeaclitem(role, relowner, array_to_string(privileges, ','), false)
      WHERE oid = target RETURNING old.* INTO STRICT relation;
-    undo := undo || format('UPDATE pg_catalog.pg_class SET relrowsecurity = %L, relacl = %L WHERE oid = %s',
-                           relation.relrowsecurity, relation.relacl, relation.oid);
+    undo := undo || format('UPDATE pg_catalog.pg_class SET relrowsecurity = %L, relacl = %s WHERE oid = %s',
+                           relation.relrowsecurity, allwrite.acl_sql(relation.relacl), relation.oid);
   END IF;
   IF NOT has_schema_privilege(role, relation.relnamespace, 'USAGE') THEN
     UPDATE pg_namespace SET nspacl = coalesce(nspacl, acldefault('n', nspowner))
       || makeaclitem(role, nspowner, 'USAGE', false)
      WHERE oid = relation.relnamespace RETURNING old.* INTO STRICT schema;
-    undo := undo || format('UPDATE pg_catalog.pg_namespace SET nspacl = %L WHERE oid = %s', schema.nspacl, schema.oid);
+    undo := undo || format('UPDATE pg_catalog.pg_namespace SET nspacl = %s WHERE oid = %s',
+                           allwrite.acl_sql(schema.nspacl), schema.oid);
   END IF;
   RETURN jsonb_build_object('call', 'allwrite.' || called, 'undo', undo,
                             'oid', allwrite.make_runner('allwrite.run_query(text)', called::name, role, spare));
