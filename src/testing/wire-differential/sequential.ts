@@ -167,8 +167,10 @@ const compareTranscripts = (
 ): Failure | undefined => {
   // A lost transaction has lost its savepoints too, so all of its settings are undone at once.
   const isLost = played.some(({ interruptions }) => interruptions.some(({ error }) => error.startsWith('E 40001')))
+  // If it had already failed, its client may roll back without learning of the loss.
+  const undone = isLost ? /^(Z [TE]).*/ : played.some(({ followsKill }) => followsKill) ? /^(Z E).*/ : undefined
   const comparable = (all: Responses = []): Responses =>
-    isLost ? all.map((events) => events.map((event) => event.replace(/^(Z [TE]).*/, '$1'))) : all
+    undone ? all.map((events) => events.map((event) => event.replace(undone, '$1'))) : all
   const inResponses = (isExact: boolean): Failure | undefined =>
     played
       .map(({ step, responses }, at) =>
@@ -304,7 +306,7 @@ export const playSequential = async (lane: Lane, script: Script, gate?: FaultGat
       sinceFixedSnapshot.test(log.history) && (one.followsKill || lateParseOrders(played).length > 0)
     mayHaveLaterSnapshot ||= one.followsKill && continuesPortal(step, log.history.slice(logged))
     // The settings of a lost transaction are undone before a statement reports its error.
-    const mayBeLost = one.followsKill && failure?.signature.startsWith('Z T instead of Z T') === true
+    const mayBeLost = one.followsKill && /^(Z [TE]) instead of \1/.test(failure?.signature ?? '')
     if (failure !== undefined && (mayHaveLaterSnapshot || mayBeLost)) isInterrupted = true
     else if (failure !== undefined) throw new Failure(failure.signature, `step ${at + 1}, ${failure.message}`)
     if (one.responses.flat().includes(hang)) break
