@@ -353,7 +353,7 @@ function functionLengths({ path, text }: Pick<Source, 'path' | 'text'>, linesMax
 }
 
 /** The known violations of two rules. Lower a number when you remove some, and never raise it. */
-const ratchets = { longFunctions: 102, wideSqlLines: 1629 }
+const ratchets = { longFunctions: 102, wideSqlLines: 1627 }
 
 function checkRatchet(name: keyof typeof ratchets, count: number, remedy: string): void {
   const advice = count > ratchets[name] ? remedy : `Lower ratchets.${name} to ${count}.`

@@ -37,8 +37,6 @@ export interface ApplySession {
   readonly followsUsual: boolean
   /** The settings in which the origin session differs from the defaults. */
   readonly originSettings: Settings
-  /** The settings in which this session differs from the defaults now. */
-  readonly settingsInForce: Settings
   /** Switches to the origin session's settings. */
   useOriginSettings(): Promise<void>
   /** Notes that DDL has run. It may have created an object that a setting names, so the settings must be set again. */
@@ -126,9 +124,6 @@ export const openApplySession = async (client: pg.Client): Promise<ApplySession>
     },
     get originSettings() {
       return originSettings
-    },
-    get settingsInForce() {
-      return inForce
     },
     useOriginSettings: () => use(originSettings),
     noteDdl() {

@@ -116,12 +116,12 @@ export const createRowSteps = (
   let sent = Promise.resolve()
   /** The tables for which the backend may keep results of constant calls (catalog/sql/apply/constant-calls.sql). */
   const folding = new Set<string>()
-  /** The context in which those results are valid. */
+  /** The context in which those results are valid. A search has other settings than a change. */
   let foldedIn = ''
 
-  const discardFolded = async (writer?: string): Promise<void> => {
+  const discardFolded = async (purpose: 'change' | 'search', writer?: string): Promise<void> => {
     if (folding.size === 0) return
-    const context = JSON.stringify([folding.size, writer, session.settingsInForce])
+    const context = JSON.stringify([folding.size, purpose, writer, session.originSettings])
     if (context !== foldedIn) await client.query('SELECT allwrite.discard_folded($1)', [[...folding]])
     foldedIn = context
   }
@@ -236,7 +236,7 @@ export const createRowSteps = (
     session.taint()
     await session.useOriginSettings()
     await session.joinByIndex(byIndex)
-    await discardFolded(writer)
+    await discardFolded('change', writer)
     const owner = await asOwner.of(table, writer)
     const change = async (): Promise<void> => {
       const met = sql === undefined ? 0 : await owner.change(sql, computed)
@@ -261,7 +261,7 @@ export const createRowSteps = (
           session.taint()
           await session.useDefaultSettings()
           await session.joinByIndex(false)
-          await discardFolded()
+          await discardFolded('search')
           const owner = await asOwner.of(table)
           const found = await owner.value({
             text: `SELECT pg_catalog.json_agg(s)::pg_catalog.text FROM (${text}) AS s`,

@@ -7,7 +7,8 @@
 -- Returns whether a backend may keep a result that depends on a setting or the role for the table's indexes or
 -- partition keys.
 CREATE OR REPLACE FUNCTION allwrite.folds_context(relation oid) RETURNS boolean
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET jit = off AS $$
+LANGUAGE plpgsql STABLE
+SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET jit = off AS $$
 DECLARE trees text;
 BEGIN
   PERFORM FROM pg_trigger g WHERE g.tgrelid = relation AND g.tgname = '~allwrite_settings';
@@ -42,10 +43,12 @@ CREATE OR REPLACE FUNCTION allwrite.discard_all_folded() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET jit = off AS $$
 DECLARE indexes oid[]; functions oid[];
 BEGIN
-  SELECT array_agg(f.relation), array_agg(DISTINCT f.function) INTO indexes, functions FROM allwrite.indexed_functions() f;
+  SELECT array_agg(f.relation), array_agg(DISTINCT f.function) INTO indexes, functions
+    FROM allwrite.indexed_functions() f;
   IF functions IS NULL THEN RETURN; END IF;
   PERFORM FROM allwrite.reachable_code(functions) c WHERE c.reads <> '{}' OR c.by_role OR c.relations <> '{}';
   IF NOT FOUND THEN RETURN; END IF;
-  PERFORM allwrite.discard_folded(ARRAY(SELECT i.indrelid::regclass FROM pg_index i WHERE i.indexrelid = ANY (indexes)));
+  PERFORM allwrite.discard_folded(
+    ARRAY(SELECT i.indrelid::regclass FROM pg_index i WHERE i.indexrelid = ANY (indexes)));
 END $$;
 REVOKE ALL ON FUNCTION allwrite.discard_all_folded() FROM PUBLIC;

@@ -25,7 +25,8 @@ $$;
 -- Returns a JSON object. call: the runner. oid: its OID, which can be passed as `spare` once it is dropped. undo: the
 -- statements that revert all of this, in order. Another backend may have its own runner for the same table.
 -- It restores the ACLs as they were, because REVOKE would also remove the role's privileges on columns.
-CREATE OR REPLACE FUNCTION allwrite.open_to(target regclass, role oid, privileges text[], kind text, spare oid) RETURNS jsonb
+CREATE OR REPLACE FUNCTION allwrite.open_to(target regclass, role oid, privileges text[], kind text, spare oid)
+RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   called text := concat_ws('_', kind, target::oid, role, allwrite.raw_pg_backend_pid());
@@ -60,7 +61,9 @@ REVOKE ALL ON FUNCTION allwrite.open_to(regclass, oid, text[], text, oid) FROM P
 DROP FUNCTION IF EXISTS allwrite.open_to_owner(regclass);
 CREATE OR REPLACE FUNCTION allwrite.open_to_owner(target regclass, spare oid) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
-DECLARE owner oid := (SELECT r.oid FROM pg_class c JOIN pg_authid r ON r.oid = c.relowner WHERE c.oid = target AND NOT r.rolsuper);
+DECLARE
+  owner oid := (SELECT r.oid FROM pg_class c JOIN pg_authid r ON r.oid = c.relowner
+                 WHERE c.oid = target AND NOT r.rolsuper);
 BEGIN
   IF owner IS NULL THEN RETURN NULL; END IF;
   RETURN allwrite.open_to(target, owner, '{SELECT, INSERT, UPDATE, DELETE, TRUNCATE}', 'as_owner', spare);
