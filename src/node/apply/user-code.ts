@@ -8,6 +8,8 @@
  *   partitions match the origin's.
  * - Rows with such a generated column are always applied by SQL, and the computed value is compared with the origin's.
  *   If it differs, the origin's value is stored (check-bypass.ts).
+ * - So are the rows of a table whose index has a constant call that reads a table. The apply worker would never evaluate
+ *   that call again (sql-applier/constant-calls.ts).
  *
  * Functions that belong to an extension or are written in C count only if they may read settings (index-writes.sql). Some
  * built-in conversions are not truly immutable either: the text of a float depends on extra_float_digits, and that of
@@ -21,7 +23,7 @@ import type { RelationFilter } from '../catalog/table-query-cache.ts'
 /** The OIDs of bytea, float4, float8 and the float-based types point, lseg, path, box, polygon, line and circle. */
 const textBySettings = '17|700|701|600|601|602|603|604|628|718'
 
-/** In the result, `computed` is true if a stored generated column is affected. The functions are searched only if a table may call one. */
+/** In the result, `computed` is true if the rows are always applied by SQL. The functions are searched only if a table may call one. */
 export const userCodeSql = (which: RelationFilter): string => `WITH
   expressions AS MATERIALIZED (
     SELECT EXISTS (SELECT FROM pg_catalog.pg_index WHERE ${which('indrelid')} AND (indexprs IS NOT NULL OR indpred IS NOT NULL))
@@ -48,12 +50,17 @@ export const userCodeSql = (which: RelationFilter): string => `WITH
     UNION
     SELECT d.classid, d.objid FROM called, ${dependents('called.class', 'called.oid')} d
      WHERE d.classid IN ('pg_catalog.pg_class'::pg_catalog.regclass, 'pg_catalog.pg_attrdef'::pg_catalog.regclass)),
+  indexed AS MATERIALIZED (
+    SELECT DISTINCT i.indrelid FROM calling JOIN pg_catalog.pg_index i ON calling.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND i.indexrelid = calling.objid
+     WHERE ${which('i.indrelid')}),
   found AS (
     SELECT a.attrelid AS oid, true AS computed
       FROM calling JOIN pg_catalog.pg_attrdef d ON calling.classid = 'pg_catalog.pg_attrdef'::pg_catalog.regclass AND d.oid = calling.objid
       JOIN pg_catalog.pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum AND a.attgenerated = 's'
     UNION ALL
-    SELECT i.indrelid, false FROM calling JOIN pg_catalog.pg_index i ON calling.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND i.indexrelid = calling.objid
+    SELECT indrelid, false FROM indexed
+    UNION ALL
+    SELECT allwrite.folding_table_reads(pg_catalog.array_agg(indrelid)), true FROM indexed HAVING pg_catalog.count(*) > 0
     UNION ALL
     SELECT g.tgrelid, false FROM pg_catalog.pg_trigger g WHERE ${which('g.tgrelid')} AND g.tgname = '~allwrite_settings'
     UNION ALL

@@ -71,7 +71,7 @@ test('a row moves to the partition of its own session', { skip }, async (t) => {
   await bench.setUp("set app.site = ''", 'drop table parcel')
 })
 
-test('a rebuild evaluates a call without a column again on every node', { skip }, async (t) => {
+test('a rebuild evaluates a constant call again on every node', { skip }, async (t) => {
   await bench.setUp(
     "create table salt as select 'old' as value; create table token (name text)",
     "create function stored_salt() returns text immutable language sql as 'select value from public.salt'",
@@ -87,7 +87,32 @@ test('a rebuild evaluates a call without a column again on every node', { skip }
   }
 })
 
-test('a call without a column gives each row the value of its own session', { skip }, async (t) => {
+test('a constant call that reads a table gives later sessions the new value on every node', { skip }, async (t) => {
+  await bench.setUp(
+    'create table state (id int, name text) partition by list (name); create table states partition of state default',
+    `create function state_id(text) returns int immutable language sql as 'select id from public.state where name = $1'`,
+    `create function is_open(int) returns boolean immutable language plpgsql as $$ begin return $1 = public.state_id('open'); end $$`,
+  )
+  for (const predicate of ["state = state_id('open')", 'is_open(state)']) {
+    await bench.setUp(
+      `create table ticket (id int primary key, state int); create index on ticket (id) where ${predicate}`,
+    )
+    const steps = [
+      ["insert into state values (1, 'open')", 'insert into ticket values (1, 1)'],
+      ['update state set id = 2', 'insert into ticket values (2, 2)'],
+      ["truncate state; insert into state values (3, 'open')", 'insert into ticket select generate_series(3, 9), 3'],
+    ] as const
+    for (const [index, [change, write]] of steps.entries()) {
+      await open(t, 1, 'delete from ticket', change)
+      await open(t, 1 + (index % 2), write)
+      const found = await onEveryNode('', `select min(id) from ticket where ${predicate}`)
+      assert.deepEqual(found, [[index + 1], [index + 1], [index + 1]], `${predicate}: ${change}`)
+    }
+    await bench.setUp('drop table ticket; truncate state')
+  }
+})
+
+test('a constant call gives each row the value of its own session', { skip }, async (t) => {
   await bench.setUp(
     "create role north; create role south; set app.branch = ''",
     "create function branch() returns text immutable return current_setting('app.branch')",

@@ -12,6 +12,7 @@ import { statementsFor, tableOfRows } from '../../catalog/ddl.ts'
 import type { ApplySession } from './apply-session.ts'
 import { createAsOwner } from './as-owner.ts'
 import { createCheckBypass, type WaivedChecks } from './check-bypass.ts'
+import { createConstantCalls } from './constant-calls.ts'
 import { createMessageJoiner, forEachMessage, slicesOf } from '../../catalog/frames.ts'
 import { openLoad, type OpenLoad } from './load-steps.ts'
 import { createRowSteps, agentSchema, type StepPosition } from './row-steps.ts'
@@ -58,7 +59,10 @@ const ofExistingRows: readonly WaivedChecks[] = ['checks', 'generated', 'partiti
 export const createRecordSteps = (client: pg.Client, session: ApplySession, options: TableMetadata): RecordSteps => {
   const bypass = createCheckBypass(client)
   const asOwner = createAsOwner(client)
-  const rows = createRowSteps(client, session, bypass, asOwner, (relation) => options.writingChecks?.add(relation))
+  const calls = createConstantCalls(client, session)
+  const rows = createRowSteps(client, session, { bypass, asOwner, calls }, (relation) =>
+    options.writingChecks?.add(relation),
+  )
   /**
    * True after a statement, which may have created a table. Until that table has a replica identity, PostgreSQL rejects
    * updates and deletes on it.
@@ -76,8 +80,6 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
   const { schemaVersion = () => 0 } = options
   /** The schema version from before the transaction's snapshot. */
   let version: number | undefined
-  /** True if the backend may have results of constant calls from other steps than the last statements. */
-  let mayHaveFolded = true
 
   /** Inserts the rows of a bulk load, as the table's owner. */
   const fill = async (table: string, { text, settings }: Statement, writer?: string): Promise<void> => {
@@ -96,6 +98,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
   const beginLoad = async (load: Load, waived: ReadonlySet<WaivedChecks>): Promise<void> => {
     const table = tableOf(load)
     await rows.done()
+    await calls.beforeLoad(table)
     const generated: readonly WaivedChecks[] = load.generated ? ['generated'] : []
     await bypass.begin(table, also(waived, ...(load.existing ? ofExistingRows : generated)))
     refilled = load.existing ? table : undefined
@@ -138,8 +141,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     await bypass.end()
     await asOwner.end()
     rows.forget()
-    if (mayHaveFolded) await client.query('SELECT allwrite.discard_all_folded()')
-    mayHaveFolded = false
+    await calls.beforeCommand()
     await bypass.beginStatement(waived)
     for (const sql of statementsFor({ ...statement, settings: { ...statement.settings, ...overrides } }))
       await client.query(sql)
@@ -163,6 +165,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
         for (const table of step.tables) truncated.add(table)
         // TRUNCATE makes waived indexes valid again, so later rows need new waivers.
         await bypass.end()
+        rows.forget()
         session.taint()
         return void (await client.query(step.sql.text, [...step.sql.values]))
       case 'load':
@@ -194,7 +197,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
       return 1
     }
     if (loading !== undefined) await endLoad()
-    mayHaveFolded ||= step.kind !== 'statement'
+    if (step.kind !== 'statement') calls.noteStep()
     if (step.kind !== 'insert' && step.kind !== 'change') {
       await runOther(step, waived)
       return 1
@@ -206,7 +209,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
 
   const run = async (records: readonly Changes[], waived: ReadonlySet<WaivedChecks>): Promise<boolean> => {
     rows.forget()
-    mayHaveFolded = true
+    calls.noteStep()
     unsettled = false
     settled.clear()
     truncated.clear()

@@ -15,6 +15,7 @@ import { writerSetting } from '../../catalog/sql/value-settings.ts'
 import type { ApplySession } from './apply-session.ts'
 import type { AsOwner } from './as-owner.ts'
 import type { CheckBypass, WaivedChecks } from './check-bypass.ts'
+import type { ConstantCalls } from './constant-calls.ts'
 import { buildChangesByCtid } from './ctid-changes.ts'
 import { collectCombinableSteps, hasAllColumns, bulkChangesSql, rowsMax } from './bulk-changes.ts'
 import { createRowSearch, buildRowSearchKey, type RowSearch } from './row-search.ts'
@@ -62,7 +63,7 @@ const ownColumns: Columns = {
   uniques: 1,
 }
 
-const columnsSql = `SELECT *, (SELECT allwrite.folds_context($1::pg_catalog.regclass)::pg_catalog.text) AS folds
+const columnsSql = `SELECT *, (SELECT allwrite.folded_inputs($1::pg_catalog.regclass)) AS inputs
   FROM allwrite.applied_columns($1, $2)`
 
 /** The stream's own key flags apply unless it identifies rows by all of their columns. */
@@ -106,25 +107,13 @@ export interface RowSteps {
 export const createRowSteps = (
   client: pg.Client,
   session: ApplySession,
-  bypass: CheckBypass,
-  asOwner: AsOwner,
+  { bypass, asOwner, calls }: { bypass: CheckBypass; asOwner: AsOwner; calls: ConstantCalls },
   onHiddenWrite: (relation: Relation) => void,
 ): RowSteps => {
   /** Keyed by table. Queried in the applying transaction, whose statements may have created or altered the table. */
   const columns = new Map<string, Columns>()
   /** Settles when the last statement sent and all earlier ones have completed. */
   let sent = Promise.resolve()
-  /** The tables for which the backend may keep results of constant calls (catalog/sql/apply/constant-calls.sql). */
-  const folding = new Set<string>()
-  /** The context in which those results are valid. A search has other settings than a change. */
-  let foldedIn = ''
-
-  const discardFolded = async (purpose: 'change' | 'search', writer?: string): Promise<void> => {
-    if (folding.size === 0) return
-    const context = JSON.stringify([folding.size, purpose, writer, session.originSettings])
-    if (context !== foldedIn) await client.query('SELECT allwrite.discard_folded($1)', [[...folding]])
-    foldedIn = context
-  }
 
   const columnsOf = async (table: string, { schema }: Relation): Promise<Columns> => {
     if (schema === agentSchema) return ownColumns
@@ -137,9 +126,9 @@ export const createRowSteps = (
         key: string
         names: string
         uniques: string
-        folds: string
+        inputs: string | null
       }>(columnsSql, [table, identifierTypes])
-      if (rows[0]?.folds === 'true') folding.add(table)
+      if (rows[0]?.inputs) calls.track(table, rows[0].inputs)
       const generated = rows.filter((row) => row.generated === 's')
       const key = rows.flatMap((row) => (row.key === 'true' ? row.name : []))
       known = {
@@ -208,7 +197,7 @@ export const createRowSteps = (
     if (to?.movedWithin === undefined || step.kind !== 'change') return undefined
     const { all: columns, generated, identities } = await columnsOf(to.movedWithin, to.relation)
     // A backend never evaluates the constant calls of a partition key again, so it could choose another partition.
-    if (folding.has(to.movedWithin)) return undefined
+    if (calls.isTracked(to.movedWithin)) return undefined
     const root = { table: to.movedWithin, columns, generated }
     const keys = keysOf(step.relation, await columnsOf(step.table, step.relation))
     const sought = buildRowSearchKey(step.relation, step.change, keys, generated)
@@ -236,7 +225,8 @@ export const createRowSteps = (
     session.taint()
     await session.useOriginSettings()
     await session.joinByIndex(byIndex)
-    await discardFolded('change', writer)
+    await calls.beforeRows('change', writer)
+    calls.noteChange(table)
     const owner = await asOwner.of(table, writer)
     const change = async (): Promise<void> => {
       const met = sql === undefined ? 0 : await owner.change(sql, computed)
@@ -261,7 +251,7 @@ export const createRowSteps = (
           session.taint()
           await session.useDefaultSettings()
           await session.joinByIndex(false)
-          await discardFolded('search')
+          await calls.beforeRows('search')
           const owner = await asOwner.of(table)
           const found = await owner.value({
             text: `SELECT pg_catalog.json_agg(s)::pg_catalog.text FROM (${text}) AS s`,
@@ -291,8 +281,7 @@ export const createRowSteps = (
     },
     forget() {
       columns.clear()
-      folding.clear()
-      foldedIn = ''
+      calls.forget()
     },
   }
 }

@@ -1,25 +1,58 @@
 /**
- * A backend evaluates a call without a column, such as tenant(), once. It keeps the result with the index's definition,
- * or in the plan of the calling function. The applier serves many origin sessions, so it must discard such results when
- * the settings or the role change (ADR 50).
+ * A backend evaluates a call with only constant arguments, such as tenant(), once. It keeps the result with the index's
+ * definition, or in the plan of the calling function. The applier outlives many origin sessions, so it must discard
+ * such results when a setting, the role or a table that they read changes (ADR 50).
  */
 
--- Returns whether a backend may keep a result that depends on a setting or the role for the table's indexes or
--- partition keys.
-CREATE OR REPLACE FUNCTION allwrite.folds_context(relation oid) RETURNS boolean
+-- Returns a row for each function that reads a setting, the role or `relations` when a backend folds this call.
+-- is_constant: all arguments of the call are constant. Otherwise, any immutable function that it calls counts.
+CREATE OR REPLACE FUNCTION allwrite.folded_code(called oid, is_constant boolean)
+RETURNS TABLE (relations oid[])
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+  SELECT c.relations
+    FROM allwrite.reachable_code(CASE WHEN is_constant THEN ARRAY[called] ELSE ARRAY(
+      SELECT p.oid FROM allwrite.reachable_code(ARRAY[called]) r JOIN pg_proc p ON p.oid = r.function
+       WHERE p.oid <> called AND p.provolatile = 'i') END) c
+   WHERE c.reads <> '{}' OR c.by_role OR c.relations <> '{}'
+$$;
+
+-- Returns the calls of user functions in the indexes and partition keys of these tables.
+CREATE OR REPLACE FUNCTION allwrite.indexed_calls(relations oid[])
+RETURNS TABLE (called oid, is_constant boolean, callers oid[])
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET jit = off AS $$
+  SELECT f, allwrite.has_constant_call(trees, f), array_agg(relation)
+    FROM unnest(relations) relation, allwrite.indexed_trees(relation) trees, allwrite.tree_functions(trees) f
+   WHERE trees IS NOT NULL AND f >= 16384 GROUP BY 1, 2
+$$;
+
+-- Returns those of the tables whose constant calls read a table.
+CREATE OR REPLACE FUNCTION allwrite.folding_table_reads(relations oid[]) RETURNS SETOF oid
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+  SELECT unnest(k.callers) FROM allwrite.indexed_calls(relations) k
+   WHERE EXISTS (SELECT FROM allwrite.folded_code(k.called, k.is_constant) c WHERE c.relations <> '{}')
+$$;
+
+-- Returns NULL if a backend keeps no such result for the table or its partitions. Otherwise returns the tables that
+-- the calls read, with their parents and children, as a JSON array.
+CREATE OR REPLACE FUNCTION allwrite.folded_inputs(relation oid) RETURNS text
 LANGUAGE plpgsql STABLE
 SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET jit = off AS $$
-DECLARE trees text;
+DECLARE tables oid[] := relation || ARRAY(SELECT relid::oid FROM pg_partition_tree(relation)); inputs oid[];
 BEGIN
-  PERFORM FROM pg_trigger g WHERE g.tgrelid = relation AND g.tgname = '~allwrite_settings';
-  IF NOT FOUND THEN
-    -- A partitioned table has no such trigger.
-    RETURN EXISTS (SELECT FROM pg_inherits i WHERE i.inhparent = relation AND allwrite.folds_context(i.inhrelid));
-  END IF;
-  trees := allwrite.indexed_trees(relation);
-  RETURN EXISTS (
-    SELECT FROM allwrite.tree_functions(trees) f, allwrite.reachable_code(ARRAY[f]) c
-     WHERE f >= 16384 AND (c.reads <> '{}' OR c.by_role) AND (c.function <> f OR allwrite.has_constant_call(trees, f)));
+  PERFORM FROM pg_index i WHERE i.indrelid = ANY (tables) AND coalesce(i.indexprs, i.indpred) IS NOT NULL
+    UNION ALL SELECT FROM pg_partitioned_table p WHERE p.partrelid = ANY (tables) AND p.partexprs IS NOT NULL
+    UNION ALL SELECT FROM pg_trigger g WHERE g.tgrelid = ANY (tables) AND g.tgname = '~allwrite_settings';
+  IF NOT FOUND THEN RETURN NULL; END IF;
+  SELECT array_agg(input) INTO inputs
+    FROM allwrite.indexed_calls(tables) k, allwrite.folded_code(k.called, k.is_constant) c
+    LEFT JOIN unnest(c.relations) input ON true;
+  IF inputs IS NULL THEN RETURN NULL; END IF;
+  RETURN (
+    WITH RECURSIVE related (oid) AS (
+      SELECT unnest(inputs)
+      UNION SELECT unnest(ARRAY[inhparent, inhrelid]) FROM related r JOIN pg_inherits ON r.oid IN (inhparent, inhrelid))
+    SELECT coalesce(json_agg(json_build_object('schema', n.nspname, 'name', c.relname)), '[]')
+      FROM related JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = c.relnamespace);
 END $$;
 
 -- Discards those results. Only a catalog change makes a backend reload an index. It is rolled back, so no other

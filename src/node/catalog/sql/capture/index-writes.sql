@@ -111,14 +111,14 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = 
      WHERE p.partrelid = ANY (ARRAY(SELECT pg_partition_ancestors(relation)::oid))) e (tree)
 $$;
 
--- Returns whether an expression calls the function without a column.
+-- Returns whether an expression calls the function with only constant arguments.
 CREATE OR REPLACE FUNCTION allwrite.has_constant_call(trees text, function oid) RETURNS boolean
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT replace(trees, '{VAR ', '|') ~ ('funcid ' || function || ' [^|]*[)>] :location')
 $$;
 
 -- Returns the custom settings that PostgreSQL may read without a row, when it folds the constant calls of expressions.
--- These are the calls without a column, and any in SQL functions and argument defaults (statement/named-relations.ts).
+-- Any call in an SQL function or an argument's default counts as constant (statement/named-relations.ts).
 CREATE OR REPLACE FUNCTION allwrite.folded_settings(trees text) RETURNS text[]
 LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE names text[];
