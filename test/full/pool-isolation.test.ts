@@ -216,6 +216,39 @@ test('a setting that the CHECK of a domain makes during input follows its client
   }
 })
 
+/** Where a backend keeps the result of `tenant()`. */
+const constantCalls = {
+  'an index': 'CREATE TABLE item (v text); CREATE INDEX ON item ((v || tenant()))',
+  'a function of an index': `CREATE FUNCTION tagged(v text) RETURNS text IMMUTABLE RETURN v || tenant();
+    CREATE TABLE item (v text); CREATE INDEX ON item (tagged(v))`,
+  'a partition key': `CREATE TABLE item (v text) PARTITION BY LIST ((v || tenant()));
+    CREATE TABLE own PARTITION OF item FOR VALUES IN ('aa', 'bb')`,
+  'a domain': 'CREATE DOMAIN own AS text CHECK (VALUE = tenant()); CREATE TABLE item (v own)',
+}
+
+test('a constant call that reads a setting has the value of each client', { skip }, async (context) => {
+  const connectAs = async (url: string, name: string) => {
+    const session = await connect(url)
+    await session.client.query(`SET search_path = calls; SET enable_seqscan = off; SET app.tenant = '${name}'`)
+    return session
+  }
+  for (const [place, schema] of Object.entries(constantCalls))
+    await context.test(place, async () => {
+      await admin.query('DROP SCHEMA IF EXISTS calls CASCADE; CREATE SCHEMA calls AUTHORIZATION app')
+      await using owner = await connectAs(cluster.urlOf(1), '')
+      await owner.client.query(
+        `CREATE FUNCTION tenant() RETURNS text IMMUTABLE RETURN current_setting('app.tenant'); ${schema}`,
+      )
+      await using one = await connectAs(narrow.url, 'a')
+      await using two = await connectAs(narrow.url, 'b')
+      await one.value("INSERT INTO item VALUES ('a')")
+      await two.value("INSERT INTO item VALUES ('b')")
+      await using reader = await connectAs(cluster.urlOf(1), 'b')
+      assert.equal(await reader.value("SELECT v FROM item WHERE v || tenant() = 'bb'"), 'b')
+    })
+  await admin.query('DROP SCHEMA calls CASCADE')
+})
+
 const computed = "SELECT run('set ' || reverse('eman.detupmoc') || ' = a')"
 
 /** Divides by zero when it is executed, not when it is planned. */

@@ -11,9 +11,10 @@ import type { Feature, Plan, SessionHandle } from '../../feature-api.ts'
 function reportTraces({ out, options, state, work }: SessionHandle, plans: readonly Plan[]): undefined {
   if (state === 'failed') return
   for (const { statement } of plans) {
-    if (statement?.kind === 'write' && statement.opaque)
+    if (statement?.kind === 'write' && statement.opaque) {
       out.report(tracesReport({ catalogVersion: options.catalogState() }))
-    else if (statement?.kind === 'setting' && statement.local && statement.name.includes('.'))
+      if (options.catalogFacts().foldsContext) out.report(tracesReport({ folds: true }))
+    } else if (statement?.kind === 'setting' && statement.local && statement.name.includes('.'))
       out.report(tracesReport({ defines: statement.name }))
     else if (statement?.kind === 'setting' && statement.action === 'show')
       out.report(

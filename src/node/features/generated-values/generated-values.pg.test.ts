@@ -32,6 +32,7 @@ const facts = {
   isUserFunctionName: (name: string) => name === 'next_number',
   isNonVolatileBuiltin: (name: string) => name !== 'nextval',
   hasUserCasts: false,
+  foldsContext: false,
   hasUserOperators: false,
 }
 

@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { randomUUID } from 'node:crypto'
 import { BackendStatements } from '../statements/statements.ts'
 
 /** The mark of a backend that has had temporary objects. It may then refuse to change `temp_buffers`. */
@@ -19,6 +20,12 @@ export interface SessionTraces {
   readonly paths: Set<string>
 }
 
+const ownMarkPrefix = 'session '
+
+/** Returns a mark that no other session has. */
+export const ownMarkOf = (session: SessionTraces | undefined): string =>
+  session?.marks.values().find((mark) => mark.startsWith(ownMarkPrefix)) ?? ownMarkPrefix + randomUUID()
+
 /** A second path has the same effect as any further one. */
 export const pathsMax = 2
 
@@ -29,7 +36,7 @@ function isSubset(some: ReadonlySet<string>, all: ReadonlySet<string> | undefine
 
 export class BackendState {
   /**
-   * The traces that no statement can remove: the names of the custom settings that sessions have defined, and {@link tempMark}.
+   * The traces that no statement can remove: the names of the custom settings that sessions have defined, {@link tempMark} and {@link ownMarkOf}.
    * A session may use the backend only if it has left the same traces itself.
    */
   readonly marks = new Set<string>()

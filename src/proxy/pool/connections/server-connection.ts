@@ -28,7 +28,7 @@ import {
 } from '../../../wire/pgwire/report.ts'
 import type { Traces } from '../../../wire/pgwire/traces.ts'
 import type { Target } from '../../contract.ts'
-import { BackendState, isCustomName, pathsMax, type SessionTraces } from './backend-state.ts'
+import { BackendState, isCustomName, ownMarkOf, pathsMax, type SessionTraces } from './backend-state.ts'
 import { VisiblePosition, type CommitProgress } from './commit-progress.ts'
 import { Exchange } from './exchange.ts'
 import { emptyResponse, framesOf, type InternalResponse } from '../messages/responses.ts'
@@ -269,6 +269,11 @@ export class ServerConnection {
     this.borrower?.state?.marks.add(mark)
   }
 
+  /** Keeps all sessions except the borrower from the backend. */
+  markAsOwn(): void {
+    this.mark(ownMarkOf(this.borrower?.state))
+  }
+
   /** Sends all queued messages in one write. */
   flush(): void {
     this.#node.send()
@@ -373,6 +378,7 @@ export class ServerConnection {
       this.backend.statements.settingsMayChange()
     }
     if (report.lockChange) this.hasLocked = true
+    if (report.folds) this.markAsOwn()
     if (report.plans) this.backend.plannedFor = this.borrower
     if (report.catalogVersion !== undefined || mayRunCode(report)) this.#recordCode(report.catalogVersion)
     if (report.defines !== undefined && isCustomName(report.defines)) this.mark(report.defines)

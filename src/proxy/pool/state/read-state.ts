@@ -3,7 +3,6 @@
  *
  * @module
  */
-import { randomUUID } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
 import { isCancel } from '../../../wire/pgwire/errors.ts'
 import {
@@ -26,8 +25,6 @@ import { restoreStateError } from '../errors.ts'
 type Rows = InternalResponse['rows']
 
 const readOnlyName = 'default_transaction_read_only'
-/** Begins the mark that no other session has. */
-const ownMarkPrefix = 'session '
 /** Concurrent DDL can disturb a search. After the last one, the setting stays unknown, which is safe. */
 const searchesMax = 2
 /** Each try survives one cancel. */
@@ -136,8 +133,7 @@ async function markDefinitions(
     (await readNames(server, unnamedQuery([...fromLogin, ...state.customNames, ...backend.marks])))[0] !== 'f'
   if (!(await hasUnnamed())) return
   await markDefined(server, settingHints(texts))
-  if (await hasUnnamed())
-    server.mark([...state.marks].find((mark) => mark.startsWith(ownMarkPrefix)) ?? ownMarkPrefix + randomUUID())
+  if (await hasUnnamed()) server.markAsOwn()
 }
 
 interface RefreshedSession {
