@@ -117,6 +117,7 @@ test('equal nodes are reported as equal, whatever their tables contain', { skip 
     `create view rich as select * from accounts where balance > 100; select lo_from_bytea(0, 'large')`,
     `set role tenant; create table private (id int primary key, v text); insert into private values (1, 'a'), (2, 'b');
      alter table private enable row level security, force row level security; create policy first on private using (id = 1); reset role`,
+    'grant select on accounts to tenant; alter materialized view totals owner to tenant; revoke all on totals from tenant',
     'create database other',
   )
   const other = await bench.cluster().connect(2, 'other')
