@@ -122,6 +122,7 @@ export const installSchema = async (
     rawBuiltinsSql,
     sqlFile('catalog/sql/tables.sql'),
     sqlFile('catalog/sql/capture/index-settings.sql', { replicatedSettings }),
+    sqlFile('catalog/sql/capture/replaced-code.sql'),
     sqlFile('catalog/sql/capture/index-writes.sql', { replicatedSettings }),
     sqlFile('catalog/sql/ddl/session-settings.sql'),
     impliedNamesSql,

@@ -17,8 +17,8 @@ export interface ServedDatabase {
 }
 
 const summaryOf = ({ facts, hasDeferrable }: SchemaCache): CatalogSummary => {
-  const { hasCodedTypes, hasUserOperators, hasUserCasts, foldsContext } = facts
-  return { hasCodedTypes, hasUserOperators, hasUserCasts, foldsContext, hasDeferrable }
+  const { hasCodedTypes, hasUserOperators, hasUserCasts } = facts
+  return { hasCodedTypes, hasUserOperators, hasUserCasts, hasDeferrable }
 }
 
 const serviceOf = ({ database, sessions }: EnteredDatabase): DatabaseService => {

@@ -140,7 +140,7 @@ export interface ThreadControl {
   stopLogins(): Promise<void>
 }
 
-type CatalogFlag = 'hasCodedTypes' | 'hasUserOperators' | 'hasUserCasts' | 'foldsContext'
+type CatalogFlag = 'hasCodedTypes' | 'hasUserOperators' | 'hasUserCasts'
 export type CatalogLookup = Exclude<keyof CatalogFacts, CatalogFlag | 'effectsOf'>
 
 export interface CatalogSummary extends Pick<CatalogFacts, CatalogFlag> {

@@ -15,7 +15,7 @@ import { createEffectsProver } from './code/effects.ts'
 import { createFunctionIndexer, definitionsSql, type UserFunctions } from './code/functions.ts'
 import { createReachFinder, indirectCallsSql } from './code/reach.ts'
 import type { CatalogFacts } from './contract.ts'
-import { createNamedRelations, foldingTablesSql, isDerivedType, relationsSql } from './named-relations.ts'
+import { createNamedRelations, isDerivedType, relationsSql } from './named-relations.ts'
 import { isPortableBuiltin } from './node-state.ts'
 import { libraryPattern, statelessLibraries } from '../catalog/sql/libraries.ts'
 import {
@@ -49,7 +49,6 @@ export const emptyCatalogFacts: CatalogFacts = {
   hasCodedTypes: true,
   hasUserOperators: true,
   hasUserCasts: true,
-  foldsContext: true,
 }
 
 /**
@@ -152,9 +151,7 @@ const flagsSql = (running: string): string => {
                 OR (SELECT coded FROM types) AND (${isDerivedType('o.oprleft')} OR ${isDerivedType('o.oprright')} OR ${isDerivedType('o.oprresult')}))
       OR EXISTS (SELECT a.amproc::oid FROM pg_catalog.pg_amproc a INTERSECT SELECT oid FROM code))::text AS operators,
     (EXISTS (SELECT FROM (SELECT * FROM pg_catalog.pg_cast WHERE oid >= 16384 OFFSET 0) c WHERE ${isCode('c.castfunc')}))::text AS casts,
-    (EXISTS (SELECT FROM pg_catalog.pg_foreign_server))::text AS servers,
-    -- The constraints of domains belong to no table.
-    EXISTS (${foldingTablesSql((relation) => `${relation} = 0`)})::text AS domains`
+    (EXISTS (SELECT FROM pg_catalog.pg_foreign_server))::text AS servers`
 }
 
 /** Lists procedures that may end transactions, excluding the agent's instrumented copies. */
@@ -200,7 +197,6 @@ interface Surroundings {
   readonly isPlainType: CatalogFacts['isPlainType']
   readonly flags: Pick<CatalogFacts, 'hasCodedTypes' | 'hasUserOperators' | 'hasUserCasts'>
   readonly hasForeignServers: boolean
-  readonly hasFoldingDomains: boolean
   readonly indirectCalls: readonly (readonly (string | null)[])[]
   /** The data behind `functions` and `flags`, for comparison. */
   readonly source: unknown
@@ -256,7 +252,6 @@ async function loadSurroundings(query: ContextQuery, builtins: Builtins): Promis
       hasUserCasts: flags?.[2] !== 'false',
     },
     hasForeignServers: flags?.[3] !== 'false',
-    hasFoldingDomains: flags?.[4] !== 'false',
     indirectCalls: await query(indirectCallsSql),
   }
 }
@@ -312,7 +307,6 @@ export function createContextReader(
       ...around.functions,
       ...around.flags,
       ...createReachFinder({ ...around, functions, relations }),
-      foldsContext: around.hasFoldingDomains || relations.foldsContext(),
       alike: alike && before !== undefined && isAlike(before, around) && ![...changed].some(hides),
       isPlainRelation: (schema, name) => relations.isReadable(schema, name),
       isPlainTarget: (schema, name) => !around.flags.hasCodedTypes && relations.isWritable(schema, name),

@@ -82,8 +82,6 @@ export interface CatalogFacts {
   readonly hasUserOperators: boolean
   /** Some cast runs user code or has side effects. */
   readonly hasUserCasts: boolean
-  /** Some index, partition key or domain has a constant call that may read a setting or the role. A backend keeps its result. */
-  readonly foldsContext: boolean
 }
 
 /** The effects of a statement that a replay must not repeat (code/reach.ts). */

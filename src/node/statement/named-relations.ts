@@ -35,7 +35,7 @@ const isImmutableCode = (routine: string): string => `${routine}.oid >= 16384 AN
  * among their arguments. In a stored expression, the arguments end at `) :location` or `<> :location`.
  * It also expands argument defaults and SQL functions, so any mention of such code in those counts as a call.
  */
-export const foldingTablesSql = (which: RelationFilter): string => `
+const foldingTablesSql = (which: RelationFilter): string => `
   SELECT e.relation FROM (
     SELECT indrelid, pg_catalog.concat(indexprs, indpred) FROM pg_catalog.pg_index WHERE ${which('indrelid')}
     UNION ALL SELECT conrelid, conbin::text FROM pg_catalog.pg_constraint WHERE ${which('conrelid')}
@@ -51,10 +51,6 @@ export const foldingTablesSql = (which: RelationFilter): string => `
       AND (pg_catalog.strpos(pg_catalog.concat(p.proargdefaults, p.prosqlbody), 'funcid ' || g.oid || ' ') > 0
         OR p.prolang = ${languages.sql}
           AND pg_catalog.strpos(pg_catalog.lower(p.prosrc), pg_catalog.lower(g.proname)) > 0)) END`
-
-/** The trigger is that of catalog/sql/capture/index-writes.sql. A partitioned table never has it. */
-const mayReadContextSql = `c.relkind = 'p'
-  OR EXISTS (SELECT FROM ${rowsOf('pg_trigger', 'tgrelid', 'c.oid')} g WHERE g.tgname = '~allwrite_settings')`
 
 /** The bits of `pg_trigger.tgtype`. */
 const triggerType = { beforeRow: 3, delete: 8, update: 16 } as const
@@ -82,7 +78,7 @@ const rulesSql = `
  * Returns a query with these columns for each relation: OID, schema, name, whether it is plain to read, whether it is
  * plain to write apart from user functions (if applicable), the relations that are written with it, the name of its array
  * type, the functions and sequences of {@link NamedRelation} as JSON, `showsOid`, `folds`, `checked`, `isForeign`, `rules`,
- * `beforeTriggers`, `isSequence` and `mayReadContext`.
+ * `beforeTriggers` and `isSequence`.
  *
  * Plain to read: a table, materialized view, sequence or TOAST table that is not temporary, without row security and without a foreign table
  * among its partitions or children. Also a view created by initdb, or the agent's replacement for one
@@ -165,7 +161,7 @@ export const relationsSql = (running: string, hasCodedTypes: boolean, which: Rel
       WHERE g.tgconstrrelid <> 0) AS checked,
     (c.relkind = 'f')::text AS is_foreign,
     CASE WHEN c.oid >= 16384 AND (c.relhasrules OR c.relrowsecurity) AND n.nspname NOT IN ('pg_catalog', 'allwrite') THEN (${rulesSql}) END AS rules,
-    (${beforeTriggersSql}) AS before_triggers, (c.relkind = 'S')::text AS is_sequence, (${mayReadContextSql})::text AS context
+    (${beforeTriggersSql}) AS before_triggers, (c.relkind = 'S')::text AS is_sequence
   FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
   LEFT JOIN edges e ON e.written = c.oid LEFT JOIN calls ON calls.relation = c.oid LEFT JOIN allocations ON allocations.relation = c.oid
   LEFT JOIN pg_catalog.pg_type t ON t.oid = c.reltype AND c.oid >= 16384 LEFT JOIN pg_catalog.pg_type a ON a.oid = t.typarray
@@ -188,8 +184,6 @@ export interface NamedRelation {
   readonly showsOid: boolean
   /** True if planning a query of it, or of its parent, may run user code. */
   readonly folds: boolean
-  /** True if its indexes or partition key may depend on a setting or the role. Any partitioned table counts. */
-  readonly mayReadContext: boolean
   /** The tables that the checks of its foreign keys query, in either direction. */
   readonly checked: readonly number[]
   readonly isForeign: boolean
@@ -224,7 +218,6 @@ const relationOf = ([
   rules,
   beforeTriggers,
   isSequence,
-  mayReadContext,
 ]: readonly (string | null)[]): NamedRelation => ({
   oid: Number(oid),
   schema: schema ?? '',
@@ -237,7 +230,6 @@ const relationOf = ([
   sequences: JSON.parse(sequences ?? '[]') as NamedRelation['sequences'],
   showsOid: showsOid === 'true',
   folds: folds === 'true',
-  mayReadContext: mayReadContext === 'true',
   checked: JSON.parse(checked ?? '[]') as NamedRelation['checked'],
   isForeign: isForeign === 'true',
   isSequence: isSequence === 'true',
@@ -372,7 +364,6 @@ export function createNamedRelations() {
       }
       return reached.size === 0 ? undefined : [...reached]
     },
-    foldsContext: (): boolean => folding.values().some((oid) => byOid.get(oid)?.mayReadContext),
     named: (name: string): readonly NamedRelation[] => bearersOf(undefined, name),
     withOid: (oid: number): NamedRelation | undefined => byOid.get(oid),
     isOfNode: (schema: string | undefined, name: string): boolean => bearersOf(schema, name).some(isOfNode),

@@ -112,6 +112,29 @@ test('a constant call that reads a table gives later sessions the new value on e
   }
 })
 
+test('other nodes apply a change although a constant call of its index fails there', { skip }, async (t) => {
+  await bench.setUp(
+    `create table stage (id int); create function stage_id() returns int immutable language plpgsql
+       as 'declare found int; begin select id into strict found from public.stage; return found; end'`,
+  )
+  for (const kind of ['index', 'unique index'])
+    for (const [change, ids] of [
+      ['insert into job values (2, 1); update job set id = 3 where id = 1', [2, 3]],
+      ['delete from job', []],
+      ['truncate job', []],
+    ] as const) {
+      await bench.setUp(
+        'insert into stage values (1); create table job (id int primary key, stage int)',
+        `create ${kind} on job (id) where stage = stage_id()`,
+      )
+      const writer = await open(t, 1, 'insert into job values (1, 1)', 'delete from stage')
+      await writer.query(change)
+      await writer.query('insert into stage values (1)')
+      assert.deepEqual(await onEveryNode('', 'select id from job order by id'), [ids, ids, ids], `${kind}: ${change}`)
+      await bench.setUp('drop table job; truncate stage')
+    }
+})
+
 test('a constant call gives each row the value of its own session', { skip }, async (t) => {
   await bench.setUp(
     "create role north; create role south; set app.branch = ''",

@@ -242,6 +242,40 @@ test('a command that rebuilds an index under another value changes it on every n
   await assert.rejects((await open(t, 1)).query('vacuum full card'), { code: '42704' })
 })
 
+test(
+  'after a change of its function, an index is rebuilt and written with the new code on every node',
+  { skip },
+  async (t) => {
+    const suffix = (value: string): string =>
+      `create or replace function suffix() returns text immutable language sql as $$ select '${value}' $$`
+    const prepare = () =>
+      open(t, 1, freshTable, suffix('old'), keyed("as 'select pan || public.suffix()'"), uniqueIndex, insertCard)
+    for (const change of [suffix('new'), keyed("as $$ select pan || 'new' $$")])
+      for (const statements of [
+        [change, 'reindex index card_key'],
+        [`${change}; reindex table card`],
+        [change, 'alter index card_key rename to k; alter index k rename to card_key', 'vacuum full card'],
+        ['delete from card', change, insertCard],
+      ]) {
+        await prepare()
+        await open(t, 2, "insert into card values (2, 'b')")
+        await open(t, 1, ...statements.slice(0, -1))
+        await open(t, 2, ...statements.slice(-1))
+        await assertIndexed('', 'anew')
+      }
+    const client = await prepare()
+    const concurrently = 'reindex index concurrently card_key'
+    await client.query(`${suffix('old')}; grant execute on function suffix to public`)
+    assert.equal(await outcomeOf(client.query(concurrently)), 'ok', 'the code is the same')
+    await client.query(suffix('new'))
+    for (const node of [1, 2]) assert.equal(await outcomeOf((await open(t, node)).query(concurrently)), '0A000')
+    await client.query('reindex index card_key')
+    for (const node of [1, 2]) await open(t, node, concurrently)
+    await assertIndexed('', 'anew')
+    await assertSameCatalogs(bench.cluster())
+  },
+)
+
 test('a node on which a unique index has become invalid rejects writes until REINDEX', { skip }, async (t) => {
   await bench.setUp(
     "create function login() returns name stable language internal as 'session_user'",

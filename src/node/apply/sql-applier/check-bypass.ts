@@ -96,6 +96,11 @@ const forcedPolicies: Suspension = {
   ],
 }
 
+/** PostgreSQL evaluates the constant calls of an index even if it receives no rows, unless it is being dropped. */
+const unusedIndexes = `UPDATE pg_index SET indislive = false
+  WHERE indrelid = $1 AND indislive AND NOT indisready AND allwrite.by_functions(indexrelid)
+  ${undoing('pg_index SET indislive = true WHERE indexrelid = %s', 'indexrelid')}`
+
 /**
  * Disables function-based constraint indexes. PostgreSQL inserts a row into a non-immediate index and leaves the
  * check to a constraint trigger, which does not exist here.
@@ -108,6 +113,7 @@ const functionIndexes = (column: 'indimmediate' | 'indisready'): Suspension => (
     `UPDATE pg_index SET ${column} = false, indisvalid = indisvalid AND ${column === 'indimmediate'}
       WHERE indrelid = $1 AND ${column} AND (indisunique OR indisexclusion) AND allwrite.by_functions(indexrelid)
       ${undoing(`pg_index SET ${column} = true WHERE indexrelid = %s; SELECT allwrite.settle_triggers(%s)`, 'indexrelid', 'indrelid')}`,
+    ...(column === 'indisready' ? [unusedIndexes] : []),
   ],
 })
 
@@ -123,6 +129,7 @@ const ofTables: readonly (readonly [WaivedChecks, Suspension])[] = [
       updates: [
         `UPDATE pg_index SET indisvalid = false, indisready = false
           WHERE indrelid = $1 AND NOT indisunique AND NOT indisexclusion AND indisready RETURNING NULL AS undo`,
+        unusedIndexes,
       ],
     },
   ],

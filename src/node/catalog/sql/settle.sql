@@ -152,6 +152,7 @@ BEGIN
   PERFORM allwrite.settle_tables(ARRAY(SELECT c.oid FROM pg_class c WHERE c.relkind IN ('r', 'p', 'f', 'S') AND c.oid >= 16384));
   PERFORM allwrite.settle_sequences(false, NULL, allwrite.every_sequence());
   DELETE FROM allwrite.index_setting;
+  DELETE FROM allwrite.indexed_code;
   PERFORM allwrite.settle_index_settings();
 END $$;
 REVOKE ALL ON FUNCTION allwrite.settle() FROM PUBLIC;

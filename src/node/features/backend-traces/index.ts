@@ -11,10 +11,9 @@ import type { Feature, Plan, SessionHandle } from '../../feature-api.ts'
 function reportTraces({ out, options, state, work }: SessionHandle, plans: readonly Plan[]): undefined {
   if (state === 'failed') return
   for (const { statement } of plans) {
-    if (statement?.kind === 'write' && statement.opaque) {
+    if (statement?.kind === 'write' && statement.opaque)
       out.report(tracesReport({ catalogVersion: options.catalogState() }))
-      if (options.catalogFacts().foldsContext) out.report(tracesReport({ folds: true }))
-    } else if (statement?.kind === 'setting' && statement.local && statement.name.includes('.'))
+    else if (statement?.kind === 'setting' && statement.local && statement.name.includes('.'))
       out.report(tracesReport({ defines: statement.name }))
     else if (statement?.kind === 'setting' && statement.action === 'show')
       out.report(

@@ -47,11 +47,11 @@ BEGIN
   IF in_block AND (is_concurrent OR NOT is_single OR request ->> 'command' = 'VACUUM') THEN RETURN NULL; END IF;
   IF indexes <> '{}' AND is_concurrent THEN
     RAISE EXCEPTION 'index % cannot be rebuilt concurrently', indexes[1]::regclass USING ERRCODE = '0A000',
-      DETAIL = 'Its entries may depend on settings, the role or a table, so all nodes must rebuild it together.',
+      DETAIL = 'All nodes must rebuild it, because its function has changed or reads settings, the role or a table.',
       HINT = 'Omit CONCURRENTLY, or create a new index concurrently and drop this one.';
   ELSIF indexes <> '{}' AND in_block AND current_setting('transaction_read_only')::boolean THEN
     RAISE EXCEPTION 'cannot rebuild index % in a read-only transaction', indexes[1]::regclass USING ERRCODE = '25006',
-      DETAIL = 'Its entries may depend on settings, the role or a table, so all nodes must rebuild it.';
+      DETAIL = 'All nodes must rebuild it, because its function has changed or reads settings, the role or a table.';
   ELSIF request ->> 'command' = 'REINDEX' AND is_single AND NOT is_concurrent THEN
     RETURN CASE WHEN indexes <> '{}' OR allwrite.event_trigger_notice('REINDEX') IS NOT NULL THEN 'in transaction' END;
   END IF;

@@ -32,7 +32,6 @@ const facts = {
   isUserFunctionName: (name: string) => name === 'next_number',
   isNonVolatileBuiltin: (name: string) => name !== 'nextval',
   hasUserCasts: false,
-  foldsContext: false,
   hasUserOperators: false,
 }
 

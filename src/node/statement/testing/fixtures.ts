@@ -59,7 +59,6 @@ export const fixtureContext: CatalogFacts = {
   hasCodedTypes: false,
   hasUserOperators: false,
   hasUserCasts: false,
-  foldsContext: false,
   mayActOutside: () => false,
   maySkipWrites: () => false,
   mayTakeLocks: () => false,

@@ -78,9 +78,9 @@ $$;
 -- to be listed, even a partitioned one without partitions.
 CREATE OR REPLACE FUNCTION allwrite.truncate(VARIADIC tables text[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE named oid[] := ARRAY(SELECT t::regclass::oid FROM unnest(tables) t);
+DECLARE named oid[] := ARRAY(SELECT t::regclass::oid FROM unnest(tables) t); command text; functions text[];
 BEGIN
-  EXECUTE '@applyMark@ TRUNCATE ' || (
+  command := '@applyMark@ TRUNCATE ' || (
     WITH RECURSIVE ancestors AS MATERIALIZED (SELECT DISTINCT pg_partition_ancestors(leaf)::oid AS relation FROM unnest(named) leaf),
     listed (relation) AS (
       SELECT unnest(named)
@@ -93,6 +93,19 @@ BEGIN
        WHERE c.relkind = 'p' AND NOT EXISTS (SELECT FROM pg_partition_tree(c.oid) p WHERE p.isleaf AND p.relid <> ALL (named)))
     SELECT string_agg(CASE c.relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || c.oid::regclass, ', ')
       FROM listed l, LATERAL (SELECT oid, relkind FROM pg_class WHERE oid = l.relation OFFSET 0) c);
+  -- PostgreSQL evaluates the constant calls of the indexes. They may fail here although the origin had their results.
+  BEGIN
+    EXECUTE command;
+  EXCEPTION WHEN OTHERS THEN
+    functions := ARRAY(
+      SELECT DISTINCT p.oid::regprocedure::text FROM allwrite.indexed_calls(named) k
+        JOIN pg_proc p ON p.oid = k.called JOIN pg_language l ON l.oid = p.prolang
+       WHERE l.lanname NOT IN ('c', 'internal'));
+    IF functions = '{}' OR NOT allwrite.is_data_error(SQLSTATE) THEN RAISE; END IF;
+    PERFORM allwrite.suspend_evaluation('{}', functions);
+    EXECUTE command;
+    PERFORM allwrite.resume_evaluation(true), allwrite.discard_folded(named::regclass[]);
+  END;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.truncate(text[]) FROM PUBLIC;
 
@@ -270,6 +283,8 @@ BEGIN
   ELSE
     EXECUTE allwrite.role_call() USING statement;
   END IF;
+  -- A stub is no change of a function's code.
+  IF NOT EXISTS (SELECT FROM allwrite.stubbed_function) THEN PERFORM allwrite.mark_outdated_indexes(); END IF;
   IF validity IS NOT NULL THEN PERFORM allwrite.restore_validity(validity, borrowed); END IF;
   IF settings OPERATOR(pg_catalog.?) 'allwrite.copied_indexes' THEN
     PERFORM allwrite.adopt_copied_indexes(
@@ -309,7 +324,9 @@ CREATE OR REPLACE FUNCTION allwrite.end_statements() RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE changed oid[];
 BEGIN
-  IF allwrite.has_changed_indexed_code() THEN PERFORM allwrite.settle_index_triggers(NULL); END IF;
+  IF allwrite.has_changed_indexed_code() THEN
+    PERFORM allwrite.record_indexed_code(true), allwrite.settle_index_triggers(NULL);
+  END IF;
   changed := allwrite.changed_relations();
   PERFORM allwrite.close_to_role();
   PERFORM allwrite.settle_tables(changed);

@@ -239,7 +239,7 @@ BEGIN
      AND c.relname NOT IN ('pg_statistic', 'pg_statistic_ext_data', 'pg_largeobject') AND NOT (c.oid = ANY (allwrite.watched_catalogs()) AND c.oid <> ALL (coalesce(closed, '{}')))
      AND CASE n.nspname WHEN 'allwrite' THEN c.relname NOT IN ('ddl', 'statements', 'quiet_until', 'quiet_command', 'catalog_checkpoint', 'command_count', 'sequence', 'range', 'rewritten', 'bulk_load', 'shadowed_type', 'past_row', 'row_change', 'written_row', 'notification', 'message', 'concurrent', 'database_command', 'connection', 'procedure',
                                                                  'access_key', 'lambda_event', 'subscription', 'subscription_progress', 'subscription_table', 'living_session', 'transaction_commit', 'deferred_capture',
-                                                                 'large_object', 'large_object_pages', 'claimed_large_object', 'dirty_page', 'streaming', 'index_setting')
+                                                                 'large_object', 'large_object_pages', 'claimed_large_object', 'dirty_page', 'streaming', 'index_setting', 'indexed_code')
               WHEN 'information_schema' THEN true
               ELSE c.relname IN ('pg_largeobject_metadata', 'pg_shdepend', 'pg_tablespace') OR NOT statements AND c.relisshared OR NOT ddl END
    ORDER BY c.relname IN (@sharedCatalogs@), c.relname LIMIT 1;

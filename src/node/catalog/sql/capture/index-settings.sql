@@ -176,6 +176,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   names text[] := allwrite.settings_read_by(ARRAY(SELECT DISTINCT f.function FROM allwrite.indexed_functions() f));
 BEGIN
+  PERFORM allwrite.record_indexed_code(false);
   IF names = '{}' THEN RETURN; END IF;
   INSERT INTO allwrite.index_setting SELECT unnest(names) EXCEPT SELECT s.name FROM allwrite.index_setting s;
 END $$;
@@ -274,6 +275,7 @@ DECLARE
   changes_code boolean := object = ANY ('{FUNCTION, ROUTINE, AGGREGATE, OPERATOR, CAST, VIEW, RULE, POLICY}');
   has_expressions boolean;
 BEGIN
+  PERFORM allwrite.mark_outdated_indexes();
   IF object IN ('INDEX', 'TABLE', 'SCHEMA') THEN
     -- The searches take time for each table of the database, so skip them if these relations cannot matter.
     SELECT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = ANY (relations)
@@ -286,6 +288,7 @@ BEGIN
   END IF;
   IF changes_code THEN functions := allwrite.changed_indexed_code(); END IF;
   changes_code := functions <> '{}';
+  IF changes_code THEN PERFORM allwrite.record_indexed_code(true); END IF;
   IF has_expressions THEN
     PERFORM allwrite.observe_index_build(i.indrelid)
        FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid

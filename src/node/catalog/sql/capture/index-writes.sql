@@ -154,7 +154,7 @@ CREATE OR REPLACE FUNCTION allwrite.reads_context(index oid) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   RETURN coalesce((
-    SELECT allwrite.entry_settings(index) <> '{}' OR EXISTS (
+    SELECT allwrite.is_outdated(index) OR allwrite.entry_settings(index) <> '{}' OR EXISTS (
              SELECT FROM allwrite.reachable_code(ARRAY(SELECT allwrite.tree_functions(concat(i.indexprs, ' ',
                i.indpred)))) c
               WHERE c.relations <> '{}' OR c.reads <> '{}')
