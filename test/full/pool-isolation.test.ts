@@ -3,8 +3,10 @@ import assert from 'node:assert/strict'
 import { copyFile, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { pipeline } from 'node:stream/promises'
 import { after, before, test } from 'node:test'
 import { Client, type Connection } from 'pg'
+import { from as copyFrom } from 'pg-copy-streams'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { fieldsOf } from '#testing/errors.ts'
 import { startProxy, type ProxyProcess } from '#testing/proxy.ts'
@@ -226,27 +228,45 @@ const constantCalls = {
   'a domain': 'CREATE DOMAIN own AS text CHECK (VALUE = tenant()); CREATE TABLE item (v own)',
 }
 
-test('a constant call that reads a setting has the value of each client', { skip }, async (context) => {
-  const connectAs = async (url: string, name: string) => {
-    const session = await connect(url)
-    await session.client.query(`SET search_path = calls; SET enable_seqscan = off; SET app.tenant = '${name}'`)
-    return session
+/** Requests that make a backend evaluate the call. */
+const firstUses: Readonly<Record<string, (session: Awaited<ReturnType<typeof connect>>) => Promise<unknown>>> = {
+  INSERT: ({ value }) => value("INSERT INTO item VALUES ('a')"),
+  COPY: ({ client }) => pipeline(['a\n'], client.query(copyFrom('COPY item FROM STDIN'))),
+  'Bind without Execute': ({ send }) =>
+    send((connection) => {
+      connection.parse({ name: '', text: "UPDATE item SET v = 'a' WHERE v > ''", types: [] }, true)
+      connection.bind({}, true)
+    }),
+}
+
+async function connectAs(url: string, name: string) {
+  const session = await connect(url)
+  await session.client.query(`SET search_path = calls; SET enable_seqscan = off; SET app.tenant = '${name}'`)
+  return session
+}
+
+/** Checks that a second client's row gets the value 'b', after the first has had 'a'. @param input the body of `tenant()` */
+async function checkConstantCall(input: string, schema: string, use: (typeof firstUses)[string]): Promise<void> {
+  await admin.query('DROP SCHEMA IF EXISTS calls CASCADE; CREATE SCHEMA calls AUTHORIZATION app')
+  await using owner = await connectAs(cluster.urlOf(1), '')
+  await owner.client.query(`CREATE TABLE lookup AS SELECT 'a' AS name;
+    CREATE FUNCTION tenant() RETURNS text IMMUTABLE RETURN ${input}; ${schema}`)
+  await using one = await connectAs(narrow.url, 'a')
+  await use(one)
+  await owner.value("UPDATE lookup SET name = 'b'")
+  await using two = await connectAs(narrow.url, 'b')
+  await two.value("INSERT INTO item VALUES ('b')")
+  await using reader = await connectAs(cluster.urlOf(1), 'b')
+  assert.equal(await reader.value("SELECT v FROM item WHERE v || tenant() = 'bb'"), 'b')
+}
+
+test('a client does not get the result of another client’s constant call', { skip }, async (context) => {
+  context.after(() => admin.query('DROP SCHEMA calls CASCADE'))
+  for (const [place, schema] of Object.entries(constantCalls)) {
+    for (const [request, use] of Object.entries(firstUses))
+      await context.test(`${place}, ${request}`, () => checkConstantCall("current_setting('app.tenant')", schema, use))
+    await context.test(`${place}, a table`, () => checkConstantCall('(TABLE lookup)', schema, firstUses['INSERT']!))
   }
-  for (const [place, schema] of Object.entries(constantCalls))
-    await context.test(place, async () => {
-      await admin.query('DROP SCHEMA IF EXISTS calls CASCADE; CREATE SCHEMA calls AUTHORIZATION app')
-      await using owner = await connectAs(cluster.urlOf(1), '')
-      await owner.client.query(
-        `CREATE FUNCTION tenant() RETURNS text IMMUTABLE RETURN current_setting('app.tenant'); ${schema}`,
-      )
-      await using one = await connectAs(narrow.url, 'a')
-      await using two = await connectAs(narrow.url, 'b')
-      await one.value("INSERT INTO item VALUES ('a')")
-      await two.value("INSERT INTO item VALUES ('b')")
-      await using reader = await connectAs(cluster.urlOf(1), 'b')
-      assert.equal(await reader.value("SELECT v FROM item WHERE v || tenant() = 'bb'"), 'b')
-    })
-  await admin.query('DROP SCHEMA calls CASCADE')
 })
 
 const computed = "SELECT run('set ' || reverse('eman.detupmoc') || ' = a')"

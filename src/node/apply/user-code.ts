@@ -8,7 +8,7 @@
  *   partitions match the origin's.
  * - Rows with such a generated column are always applied by SQL, and the computed value is compared with the origin's.
  *   If it differs, the origin's value is stored (check-bypass.ts).
- * - So are the rows of a table whose index has a constant call that reads a table. The apply worker would never evaluate
+ * - So are the rows of a table whose index or partition key has a constant call that reads a table. The apply worker would never evaluate
  *   that call again (sql-applier/constant-calls.ts).
  *
  * Functions that belong to an extension or are written in C count only if they may read settings (index-writes.sql). Some
@@ -23,7 +23,10 @@ import type { RelationFilter } from '../catalog/table-query-cache.ts'
 /** The OIDs of bytea, float4, float8 and the float-based types point, lseg, path, box, polygon, line and circle. */
 const textBySettings = '17|700|701|600|601|602|603|604|628|718'
 
-/** In the result, `computed` is true if the rows are always applied by SQL. The functions are searched only if a table may call one. */
+/**
+ * In the result, `computed` is true if the rows are always applied by SQL, and `folds` if a constant call reads a setting,
+ * the role or a table. The functions are searched only if a table may call one.
+ */
 export const userCodeSql = (which: RelationFilter): string => `WITH
   expressions AS MATERIALIZED (
     SELECT EXISTS (SELECT FROM pg_catalog.pg_index WHERE ${which('indrelid')} AND (indexprs IS NOT NULL OR indpred IS NOT NULL))
@@ -51,22 +54,24 @@ export const userCodeSql = (which: RelationFilter): string => `WITH
     SELECT d.classid, d.objid FROM called, ${dependents('called.class', 'called.oid')} d
      WHERE d.classid IN ('pg_catalog.pg_class'::pg_catalog.regclass, 'pg_catalog.pg_attrdef'::pg_catalog.regclass)),
   indexed AS MATERIALIZED (
-    SELECT DISTINCT i.indrelid FROM calling JOIN pg_catalog.pg_index i ON calling.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND i.indexrelid = calling.objid
-     WHERE ${which('i.indrelid')}),
+    SELECT i.indrelid AS oid FROM calling JOIN pg_catalog.pg_index i ON calling.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND i.indexrelid = calling.objid
+     WHERE ${which('i.indrelid')}
+    UNION SELECT t.relid FROM calling JOIN pg_catalog.pg_partitioned_table p ON calling.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND p.partrelid = calling.objid
+      CROSS JOIN pg_catalog.pg_partition_tree(p.partrelid) t WHERE ${which('t.relid')}
+    UNION SELECT g.tgrelid FROM pg_catalog.pg_trigger g WHERE ${which('g.tgrelid')} AND g.tgname = '~allwrite_settings'),
   found AS (
-    SELECT a.attrelid AS oid, true AS computed
+    SELECT a.attrelid AS oid, true AS computed, false AS folds
       FROM calling JOIN pg_catalog.pg_attrdef d ON calling.classid = 'pg_catalog.pg_attrdef'::pg_catalog.regclass AND d.oid = calling.objid
       JOIN pg_catalog.pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum AND a.attgenerated = 's'
     UNION ALL
-    SELECT indrelid, false FROM indexed
+    SELECT oid, false, false FROM indexed
     UNION ALL
-    SELECT allwrite.folding_table_reads(pg_catalog.array_agg(indrelid)), true FROM indexed HAVING pg_catalog.count(*) > 0
-    UNION ALL
-    SELECT g.tgrelid, false FROM pg_catalog.pg_trigger g WHERE ${which('g.tgrelid')} AND g.tgname = '~allwrite_settings'
-    UNION ALL
-    SELECT t.relid, false FROM calling JOIN pg_catalog.pg_partitioned_table p ON calling.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND p.partrelid = calling.objid
-      CROSS JOIN pg_catalog.pg_partition_tree(p.partrelid) t)
-  SELECT c.oid, n.nspname AS schema, c.relname AS name, pg_catalog.bool_or(found.computed)::text AS computed
+    SELECT f.relation, f.reads_table, true FROM allwrite.folding_tables(ARRAY(TABLE indexed)) f WHERE EXISTS (TABLE indexed))
+  SELECT c.oid, n.nspname AS schema, c.relname AS name, pg_catalog.bool_or(found.computed)::text AS computed,
+      pg_catalog.bool_or(found.folds)::text AS folds
     FROM found JOIN pg_catalog.pg_class c ON c.oid = found.oid JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-   WHERE (SELECT present FROM expressions) AND ${which('c.oid')} AND c.relkind IN ('r', 'p') AND c.relpersistence <> 't'
+   WHERE (SELECT present FROM expressions) AND ${which('c.oid')} AND c.relpersistence <> 't'
+     AND (c.relkind IN ('r', 'p') OR found.folds)
    GROUP BY 1, 2, 3`
+
+export const foldingDomainSql = 'SELECT WHERE allwrite.has_folding_domain()'

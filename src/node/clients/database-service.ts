@@ -16,9 +16,9 @@ export interface ServedDatabase {
   retain(): () => void
 }
 
-const summaryOf = ({ facts, hasDeferrable }: SchemaCache): CatalogSummary => {
+const summaryOf = ({ facts, hasDeferrable, foldsContext }: SchemaCache): CatalogSummary => {
   const { hasCodedTypes, hasUserOperators, hasUserCasts } = facts
-  return { hasCodedTypes, hasUserOperators, hasUserCasts, hasDeferrable }
+  return { hasCodedTypes, hasUserOperators, hasUserCasts, hasDeferrable, foldsContext }
 }
 
 const serviceOf = ({ database, sessions }: EnteredDatabase): DatabaseService => {

@@ -145,6 +145,7 @@ export type CatalogLookup = Exclude<keyof CatalogFacts, CatalogFlag | 'effectsOf
 
 export interface CatalogSummary extends Pick<CatalogFacts, CatalogFlag> {
   readonly hasDeferrable: boolean
+  readonly foldsContext: boolean
 }
 
 export interface DatabaseService extends Pick<NodeApi, 'discardNonce' | 'countRetry' | 'countAbort'> {

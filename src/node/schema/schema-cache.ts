@@ -33,7 +33,7 @@ import {
   writesTo,
   type TableSet,
 } from '../apply/table-set.ts'
-import { userCodeSql } from '../apply/user-code.ts'
+import { foldingDomainSql, userCodeSql } from '../apply/user-code.ts'
 import { createWritingChecks, type WritingChecks } from '../apply/writing-checks.ts'
 import { narrowToPrimaryKey, type NarrowedRelation } from '../capture/old-values.ts'
 import { addDependencyKeys, type Dependencies } from '../capture/dependencies.ts'
@@ -76,6 +76,8 @@ export interface SchemaCache {
   readonly queryOnce: Query
   readonly keys: KeyExtractor
   readonly hasDeferrable: boolean
+  /** Some index, partition key or domain has a constant call that reads a setting, the role or a table. */
+  readonly foldsContext: boolean
   readonly writingChecks: WritingChecks
   /** Names of the primary key's columns. */
   readonly keyNamesOf: (relation: StreamRelation) => ReadonlySet<string> | undefined
@@ -180,13 +182,14 @@ export const createSchemaCache = async (
   const [readRefused, readCode] = [rowsOf(refusedTablesSql), rowsOf(userCodeSql)]
 
   const load = async (changes: SchemaChanges) => {
-    const [relations, catalogFacts, deferring, equal, refused, code] = await Promise.all([
+    const [relations, catalogFacts, deferring, equal, refused, code, domains] = await Promise.all([
       readRelations(changes.relations),
       readContext(changes),
       readDeferring(changes.relations),
       readEqualRows(changes.relations),
       readRefused(affectedTables(changes)),
       readCode(affectedTables(changes)),
+      ask(foldingDomainSql),
     ])
     const setOf = (rows: typeof code): TableSet =>
       tableSetOf(
@@ -201,6 +204,7 @@ export const createSchemaCache = async (
       manyScans: createRepeatedScanDetector(relations, database),
       rootChanges: createRootChangeDetector(relations, database),
       deferrable: deferring.length > 0,
+      foldsContext: domains.length > 0 || code.some((row) => row['folds'] === 'true'),
       refused: setOf(refused).tables,
       equalRows: setOf(equal),
       coded: setOf(code),
@@ -271,6 +275,9 @@ export const createSchemaCache = async (
     },
     get hasDeferrable() {
       return state.deferrable
+    },
+    get foldsContext() {
+      return state.foldsContext
     },
     keyNamesOf(relation) {
       const primary = state.relations.find(relation.schema, relation.name)?.indexes.find((index) => index.primary)

@@ -16,11 +16,13 @@ export interface Traces {
   readonly plans?: true
   /** Precedes a statement that calls any other functions or triggers. The number changes whenever the definition of a function may have changed. */
   readonly catalogVersion?: number
-  /** Precedes a statement that may leave the result of a constant call, such as `tenant()`, in a cache that no statement clears. */
+  /** Precedes each request if any may leave the result of a constant call, such as `tenant()`, in a cache that no statement clears. */
   readonly folds?: true
 }
 
 export const tracesReport = (traces: Traces): Report & Traces => traces
+
+export const foldsReport = tracesReport({ folds: true })
 
 /** The start of a query with which a pool inspects a backend. The agent treats it like a call of the pool's functions. */
 export const poolSelect = 'SELECT /* allwrite.pool */'

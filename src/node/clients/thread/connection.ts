@@ -123,6 +123,7 @@ const optionsOf = (
     functions: database.functions,
     journalSecret: options.agentSecret,
     hasDeferrable: database.hasDeferrable,
+    foldsContext: database.foldsContext,
     watchCatalog: database.watchCatalog,
     // Avoid the cancel protocol here. A request that waits for a busy postmaster cannot be withdrawn, and nothing
     // reports when it has completed.

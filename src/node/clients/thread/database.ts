@@ -58,6 +58,7 @@ export interface ThreadDatabase {
   /** Returns undefined if the classifier would not take long. */
   readonly classifyLong: (text: string, facts: SessionFacts) => Promise<ClassifiedQuery> | undefined
   readonly hasDeferrable: () => boolean
+  readonly foldsContext: () => boolean
   readonly watchCatalog: (onChange: () => void) => () => void
   readonly functions: FunctionOids
   readonly takeNonce: () => string
@@ -153,6 +154,7 @@ export const openThreadDatabase = (context: ThreadContext, id: number, name: str
     classifier,
     classifyLong: classifyIn(context.parser, service, () => ({ summary, catalogState: classifier.state })),
     hasDeferrable: () => summary.hasDeferrable,
+    foldsContext: () => summary.foldsContext,
     watchCatalog(onChange) {
       watchers.add(onChange)
       return () => void watchers.delete(onChange)

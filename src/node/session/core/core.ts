@@ -67,6 +67,7 @@ import { groupSessionHooks, type SessionHooks } from './hooks.ts'
 import { IdleTimeouts } from '../backend/idle-timeouts.ts'
 import { noTransaction, step, type ImplicitEvent } from './implicit.ts'
 import { backendType, type FrameSink } from '../../../wire/pgwire/frames.ts'
+import { foldsReport } from '../../../wire/pgwire/traces.ts'
 import { Request } from './request.ts'
 import { reportNotifyPosition } from './pool-reports.ts'
 
@@ -401,6 +402,7 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
   beginRequest(): void {
     this.#status.idleSince = undefined
     this.schemaCheck.begin(this.work)
+    if (this.options.foldsContext?.()) this.out.report(foldsReport)
     // The request may be a ROLLBACK, which does not undo all session state.
     if (this.state !== 'idle') this.provenCode.recheck()
   }

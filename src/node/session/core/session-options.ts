@@ -142,6 +142,8 @@ export interface SessionOptions {
    * each transaction.
    */
   readonly hasDeferrable: () => boolean
+  /** See `SchemaCache.foldsContext`. */
+  readonly foldsContext?: () => boolean
   /** Reports each new version of the catalog before its reload ends, until the returned function is called. */
   readonly watchCatalog: (onChange: () => void) => () => void
   /**

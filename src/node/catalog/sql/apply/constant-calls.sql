@@ -14,6 +14,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
       SELECT p.oid FROM allwrite.reachable_code(ARRAY[called]) r JOIN pg_proc p ON p.oid = r.function
        WHERE p.oid <> called AND p.provolatile = 'i') END) c
    WHERE c.reads <> '{}' OR c.by_role OR c.relations <> '{}'
+  UNION ALL SELECT '{}' FROM allwrite.implicit_settings(CASE WHEN is_constant THEN ARRAY[called] ELSE '{}' END, '')
 $$;
 
 -- Returns the calls of user functions in the indexes and partition keys of these tables.
@@ -25,12 +26,25 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = 
    WHERE trees IS NOT NULL AND f >= 16384 GROUP BY 1, 2
 $$;
 
--- Returns those of the tables whose constant calls read a table.
-CREATE OR REPLACE FUNCTION allwrite.folding_table_reads(relations oid[]) RETURNS SETOF oid
+-- Returns those of the tables whose constant calls read a setting, the role or a table.
+CREATE OR REPLACE FUNCTION allwrite.folding_tables(relations oid[]) RETURNS TABLE (relation oid, reads_table boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-  SELECT unnest(k.callers) FROM allwrite.indexed_calls(relations) k
-   WHERE EXISTS (SELECT FROM allwrite.folded_code(k.called, k.is_constant) c WHERE c.relations <> '{}')
+  SELECT unnest(k.callers), c.reads_table FROM allwrite.indexed_calls(relations) k,
+    LATERAL (SELECT bool_or(f.relations <> '{}') FROM allwrite.folded_code(k.called, k.is_constant) f) c (reads_table)
+   WHERE c.reads_table IS NOT NULL
 $$;
+
+-- Returns whether the CHECK of a domain has such a call.
+CREATE OR REPLACE FUNCTION allwrite.has_folding_domain() RETURNS boolean
+LANGUAGE plpgsql STABLE
+SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET jit = off AS $$
+BEGIN
+  RETURN EXISTS (
+    SELECT FROM (SELECT DISTINCT f, allwrite.has_constant_call(k.conbin::text, f)
+                   FROM pg_constraint k, allwrite.tree_functions(k.conbin::text) f
+                  WHERE k.contypid >= 16384 AND f >= 16384) k (called, is_constant)
+      JOIN pg_proc p ON p.oid = k.called, allwrite.folded_code(k.called, k.is_constant AND p.provolatile = 'i'));
+END $$;
 
 -- Returns NULL if a backend keeps no such result for the table or its partitions. Otherwise returns the tables that
 -- the calls read, with their parents and children, as a JSON array.
