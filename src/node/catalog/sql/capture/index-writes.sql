@@ -325,8 +325,9 @@ CREATE OR REPLACE FUNCTION allwrite.observe_index_build(relation oid) RETURNS vo
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
   SELECT allwrite.observe_index_values(names, relation, NULL)
     FROM (SELECT ARRAY(SELECT n FROM unnest(allwrite.observed_settings(relation)) n
-                        WHERE n !~ '^(search_path$|allwrite\.)')) s (names)
-   WHERE names <> '{}' AND pg_relation_size(relation) > 0
+                        WHERE n !~ '^(search_path$|allwrite\.)')
+           WHERE pg_relation_size(relation) > 0 OFFSET 0) s (names)
+   WHERE names <> '{}'
 $$;
 
 -- Before a rewrite, other nodes empty the table, which folds its indexes as TRUNCATE does. The command may have dropped

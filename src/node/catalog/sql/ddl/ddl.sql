@@ -381,7 +381,10 @@ BEGIN
       HINT = 'Specify a host name and a port. To connect to this cluster, use those of its endpoint.';
   END IF;
 
-  IF allwrite.check_index_settings(tag, relations) THEN tables := allwrite.locked_tables(); END IF;
+  -- A new partition changes no index of the transaction's other tables.
+  IF allwrite.check_index_settings(tag, CASE tag WHEN 'CREATE TABLE' THEN made ELSE relations END) THEN
+    tables := allwrite.locked_tables();
+  END IF;
   PERFORM allwrite.check_folded_settings(tag);
   IF NOT ran_code AND tag IN ('CREATE TABLE', 'CREATE INDEX', 'ALTER TABLE') THEN
     ran_code := allwrite.may_have_run_code(statement, relations);
