@@ -269,6 +269,24 @@ test('a client does not get the result of another client’s constant call', { s
   }
 })
 
+test('a client that prepared its statement before the index does not share its result', { skip }, async (context) => {
+  context.after(() => admin.query('DROP SCHEMA calls CASCADE'))
+  await admin.query('CREATE SCHEMA calls AUTHORIZATION app')
+  await using owner = await connectAs(cluster.urlOf(1), 'b')
+  await owner.client.query(`CREATE TABLE item (v text);
+    CREATE FUNCTION tenant() RETURNS text IMMUTABLE RETURN current_setting('app.tenant')`)
+  await using one = await connectAs(narrow.url, 'a')
+  await using two = await connectAs(narrow.url, 'b')
+  const insert = async (...values: readonly string[]): Promise<void> => {
+    for (const [index, { client }] of [one, two].entries())
+      await client.query({ name: 'add', text: 'INSERT INTO item VALUES ($1)', values: [values[index]] })
+  }
+  await insert('x', 'y')
+  await owner.value('CREATE INDEX ON item ((v || tenant()))')
+  await insert('a', 'b')
+  assert.equal(await owner.value("SELECT v FROM item WHERE v || tenant() = 'bb'"), 'b')
+})
+
 const computed = "SELECT run('set ' || reverse('eman.detupmoc') || ' = a')"
 
 /** Divides by zero when it is executed, not when it is planned. */

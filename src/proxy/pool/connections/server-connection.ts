@@ -369,6 +369,7 @@ export class ServerConnection {
     if (report.sequenceValues !== undefined) this.backend.sequencesUsed = true
     this.backend.schemaChangedAt = report.schemaChangedAt ?? this.backend.schemaChangedAt
     this.crashSignal ??= report.crashSignal
+    if (report.folds && this.borrower?.state) this.markAsOwn()
     if (event === 'terminated') this.terminated = true
     else if (event) this.#onEvent?.(event)
     // An urgent report can overtake the responses to hidden messages.
@@ -378,7 +379,6 @@ export class ServerConnection {
       this.backend.statements.settingsMayChange()
     }
     if (report.lockChange) this.hasLocked = true
-    if (report.folds) this.markAsOwn()
     if (report.plans) this.backend.plannedFor = this.borrower
     if (report.catalogVersion !== undefined || mayRunCode(report)) this.#recordCode(report.catalogVersion)
     if (report.defines !== undefined && isCustomName(report.defines)) this.mark(report.defines)
