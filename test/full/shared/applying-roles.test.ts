@@ -122,13 +122,16 @@ test('other nodes apply a change although a constant call of its index fails the
       ['insert into job values (2, 1); update job set id = 3 where id = 1', [2, 3]],
       ['delete from job', []],
       ['truncate job', []],
+      ['reindex table job', [1]],
+      ['alter table job add weight float default random()', [1]],
+      ['alter table job add check (id > 0), add foreign key (stage) references job', [1]],
     ] as const) {
       await bench.setUp(
         'insert into stage values (1); create table job (id int primary key, stage int)',
         `create ${kind} on job (id) where stage = stage_id()`,
       )
       const writer = await open(t, 1, 'insert into job values (1, 1)', 'delete from stage')
-      await writer.query(change)
+      assert.equal(await outcomeOf(writer.query(change)), 'ok', change)
       await writer.query('insert into stage values (1)')
       assert.deepEqual(await onEveryNode('', 'select id from job order by id'), [ids, ids, ids], `${kind}: ${change}`)
       await bench.setUp('drop table job; truncate stage')

@@ -276,6 +276,49 @@ test(
   },
 )
 
+/** The schema, and a change after which `keyed('a')` returns 'anew'. */
+const indirectChanges = {
+  'a renamed function': [
+    `create function s.g(text) returns text immutable return 'old'; create function s.h(text) returns text immutable return 'new';
+     ${keyed("as 'select pan || s.g(pan)'")}`,
+    'alter function s.g rename to f; alter function s.h rename to g',
+  ],
+  'an overloaded function': [
+    `create function s.g(bigint) returns text immutable return 'old'; ${keyed("as 'select pan || s.g(1)'")}`,
+    "create function s.g(int) returns text immutable return 'new'",
+  ],
+  'a renamed label': [
+    `create type s.e as enum ('old'); ${keyed("as 'select pan || enum_first(null::s.e)::text'")}`,
+    "alter type s.e rename value 'old' to 'new'",
+  ],
+} as const
+
+test('a rebuild after an indirect change of an index’s code reaches every node', { skip }, async (t) => {
+  for (const [name, [schema, change]] of Object.entries(indirectChanges)) {
+    await open(t, 1, freshTable, 'drop schema if exists s cascade; create schema s', schema, uniqueIndex, insertCard)
+    await open(t, 1, change)
+    const client = await open(t, 2)
+    assert.equal(await outcomeOf(client.query('reindex index concurrently card_key')), '0A000', name)
+    await client.query('reindex index card_key')
+    await assertIndexed('', 'anew')
+  }
+  const client = await open(
+    t,
+    1,
+    freshTable,
+    "create text search configuration s.c (copy = simple); insert into card values (1, 'cards')",
+    "create index words on card using gin (to_tsvector('s.c', pan))",
+    'alter text search configuration s.c alter mapping for asciiword with english_stem',
+  )
+  assert.equal(await outcomeOf(client.query('reindex index concurrently words')), '0A000')
+  await client.query('reindex table card')
+  for (const node of [1, 2, 3]) {
+    const reader = await open(t, node, 'set enable_seqscan = off')
+    assert.equal(await valueOf(reader, "select id from card where to_tsvector('s.c', pan) @@ 'card'"), 1, `n${node}`)
+  }
+  await client.query('drop table card; drop schema s cascade')
+})
+
 test('a node on which a unique index has become invalid rejects writes until REINDEX', { skip }, async (t) => {
   await bench.setUp(
     "create function login() returns name stable language internal as 'session_user'",

@@ -9,7 +9,7 @@ LANGUAGE sql STABLE BEGIN ATOMIC
      WHERE r."withChildren" OR NOT only_parents) END;
 END;
 
--- Returns the indexes that read their context, and that the command will rebuild with the privileges of the session.
+-- Returns the indexes that all nodes must rebuild, and that the command will rebuild with the session's privileges.
 -- named, parents: the results of named_relations().
 -- Only VACUUM also processes the children of a table without partitions.
 CREATE OR REPLACE FUNCTION allwrite.rebuilt_indexes(request jsonb, named oid[], parents oid[]) RETURNS oid[]
@@ -31,7 +31,10 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
               WHEN request ? 'schema' THEN n.nspowner
               WHEN request ->> 'command' = 'VACUUM' OR request ->> 'command' = 'REINDEX' AND named IS NULL
               THEN (SELECT d.datdba FROM pg_database d WHERE d.datname = current_database()) END, 'USAGE')))
-  SELECT ARRAY(SELECT c.indexrelid FROM candidates c WHERE allwrite.reads_context(c.indexrelid) ORDER BY 1)
+  SELECT ARRAY(SELECT c.indexrelid FROM candidates c
+                WHERE CASE WHEN request @> '{"command": "REINDEX", "concurrently": false}'
+                           THEN allwrite.reindexes_everywhere(c.indexrelid)
+                           ELSE allwrite.reads_context(c.indexrelid) END ORDER BY 1)
 $$;
 
 -- Returns 'in transaction' if the command must run in a transaction of the agent's, 'in advance' if
@@ -51,7 +54,7 @@ BEGIN
       HINT = 'Omit CONCURRENTLY, or create a new index concurrently and drop this one.';
   ELSIF indexes <> '{}' AND in_block AND current_setting('transaction_read_only')::boolean THEN
     RAISE EXCEPTION 'cannot rebuild index % in a read-only transaction', indexes[1]::regclass USING ERRCODE = '25006',
-      DETAIL = 'All nodes must rebuild it, because its function has changed or reads settings, the role or a table.';
+      DETAIL = 'Its entries may change, so all nodes must rebuild it.';
   ELSIF request ->> 'command' = 'REINDEX' AND is_single AND NOT is_concurrent THEN
     RETURN CASE WHEN indexes <> '{}' OR allwrite.event_trigger_notice('REINDEX') IS NOT NULL THEN 'in transaction' END;
   END IF;

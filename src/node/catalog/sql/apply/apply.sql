@@ -78,7 +78,7 @@ $$;
 -- to be listed, even a partitioned one without partitions.
 CREATE OR REPLACE FUNCTION allwrite.truncate(VARIADIC tables text[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE named oid[] := ARRAY(SELECT t::regclass::oid FROM unnest(tables) t); command text; functions text[];
+DECLARE named oid[] := ARRAY(SELECT t::regclass::oid FROM unnest(tables) t); command text;
 BEGIN
   command := '@applyMark@ TRUNCATE ' || (
     WITH RECURSIVE ancestors AS MATERIALIZED (SELECT DISTINCT pg_partition_ancestors(leaf)::oid AS relation FROM unnest(named) leaf),
@@ -93,19 +93,7 @@ BEGIN
        WHERE c.relkind = 'p' AND NOT EXISTS (SELECT FROM pg_partition_tree(c.oid) p WHERE p.isleaf AND p.relid <> ALL (named)))
     SELECT string_agg(CASE c.relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || c.oid::regclass, ', ')
       FROM listed l, LATERAL (SELECT oid, relkind FROM pg_class WHERE oid = l.relation OFFSET 0) c);
-  -- PostgreSQL evaluates the constant calls of the indexes. They may fail here although the origin had their results.
-  BEGIN
-    EXECUTE command;
-  EXCEPTION WHEN OTHERS THEN
-    functions := ARRAY(
-      SELECT DISTINCT p.oid::regprocedure::text FROM allwrite.indexed_calls(named) k
-        JOIN pg_proc p ON p.oid = k.called JOIN pg_language l ON l.oid = p.prolang
-       WHERE l.lanname NOT IN ('c', 'internal'));
-    IF functions = '{}' OR NOT allwrite.is_data_error(SQLSTATE) THEN RAISE; END IF;
-    PERFORM allwrite.suspend_evaluation('{}', functions);
-    EXECUTE command;
-    PERFORM allwrite.resume_evaluation(true), allwrite.discard_folded(named::regclass[]);
-  END;
+  PERFORM allwrite.run_without_rows(named, command, NULL);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.truncate(text[]) FROM PUBLIC;
 
@@ -175,6 +163,21 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.set_live(oid[], boolean) FROM PUBLIC;
 
+-- If the statement is a replicated REINDEX, leaves its index invalid on this node, and returns true.
+CREATE OR REPLACE FUNCTION allwrite.give_up_rebuild(statement text) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE relation oid;
+BEGIN
+  UPDATE pg_index SET indisvalid = false, indisready = indisready AND (indisunique OR indisexclusion)
+   WHERE indexrelid = to_regclass(substring(statement FROM '^REINDEX INDEX (.*)')) AND allwrite.by_functions(indexrelid)
+  RETURNING indrelid INTO relation;
+  IF NOT FOUND THEN RETURN false; END IF;
+  UPDATE pg_class SET relhasindex = true WHERE oid = relation;
+  PERFORM allwrite.settle_triggers(relation);
+  RETURN true;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.give_up_rebuild(text) FROM PUBLIC;
+
 -- The further attempts at a command that may have failed to build an index. The second hides the rows, and builds the indexes afterwards
 -- (show_rows). The third also stubs the user's IMMUTABLE functions, because the planner inlines them. A new index that calls them then stays invalid
 -- until REINDEX. The fourth is for a rewrite, and skips the existing indexes that call such functions. Returns false, with nothing changed, if none helps.
@@ -186,6 +189,8 @@ DECLARE
   tables pg_catalog.oid[] := ARRAY(SELECT target::pg_catalog.oid WHERE target IS NOT NULL UNION SELECT relid FROM pg_catalog.pg_partition_tree(target)
     UNION SELECT pg_catalog.json_array_elements_text(nullif(pg_catalog.current_setting('allwrite.indexed', true), '')::pg_catalog.json)::pg_catalog.regclass);
 BEGIN
+  IF allwrite.give_up_rebuild(statement) THEN RETURN true; END IF;
+  IF allwrite.apply_without_rows(tables, statement) THEN RETURN true; END IF;
   FOREACH stubbed IN ARRAY '{false,true}'::pg_catalog.bool[] LOOP
     functions := CASE WHEN stubbed THEN allwrite.functions_named_in(statement) ELSE '{}' END;
     CONTINUE WHEN CASE WHEN stubbed THEN functions OPERATOR(pg_catalog.=) '{}' ELSE tables OPERATOR(pg_catalog.=) '{}' END;

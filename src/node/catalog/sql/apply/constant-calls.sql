@@ -99,3 +99,41 @@ BEGIN
     ARRAY(SELECT i.indrelid::regclass FROM pg_index i WHERE i.indexrelid = ANY (indexes)));
 END $$;
 REVOKE ALL ON FUNCTION allwrite.discard_all_folded() FROM PUBLIC;
+
+-- Runs a command that leaves these tables without rows. PostgreSQL still evaluates the constant calls of their indexes,
+-- which may fail here although the origin's backend had their results. The second attempt therefore uses stubs.
+-- The command runs under the caller's search_path, so every name and operator is qualified.
+CREATE OR REPLACE FUNCTION allwrite.run_without_rows(tables oid[], command text, argument text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE functions pg_catalog.text[];
+BEGIN
+  EXECUTE command USING argument;
+EXCEPTION WHEN OTHERS THEN
+  functions := allwrite.constant_call_functions(tables);
+  IF functions IS NULL OR NOT allwrite.is_data_error(SQLSTATE) THEN RAISE; END IF;
+  PERFORM allwrite.suspend_evaluation('{}', functions);
+  EXECUTE command USING argument;
+  PERFORM allwrite.resume_evaluation(true), allwrite.discard_folded(tables::pg_catalog.regclass[]);
+END $$;
+REVOKE ALL ON FUNCTION allwrite.run_without_rows(oid[], text, text) FROM PUBLIC;
+
+-- Returns the signatures of the functions to stub for that, or NULL.
+CREATE OR REPLACE FUNCTION allwrite.constant_call_functions(tables oid[]) RETURNS text[]
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT array_agg(DISTINCT k.called::regprocedure::text) FROM allwrite.indexed_calls(tables) k
+   WHERE EXISTS (SELECT FROM allwrite.folded_code(k.called, k.is_constant))
+$$;
+
+-- Repeats a failed statement in that way if its tables are empty, as during a rewrite. Returns whether it succeeded.
+CREATE OR REPLACE FUNCTION allwrite.apply_without_rows(tables oid[], statement text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+  PERFORM FROM pg_catalog.unnest(tables) t WHERE pg_catalog.pg_relation_size(t) OPERATOR(pg_catalog.>) 0;
+  IF FOUND OR allwrite.constant_call_functions(tables) IS NULL THEN RETURN false; END IF;
+  PERFORM allwrite.run_without_rows(tables, allwrite.role_call(), statement);
+  RETURN true;
+EXCEPTION WHEN OTHERS THEN
+  IF NOT allwrite.is_data_error(SQLSTATE) THEN RAISE; END IF;
+  RETURN false;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.apply_without_rows(oid[], text) FROM PUBLIC;

@@ -300,7 +300,8 @@ BEGIN
     RETURN false;
   END IF;
   PERFORM allwrite.reject_unreplicated_settings(functions);
-  IF functions <> '{}' THEN PERFORM allwrite.settle_index_settings(); END IF;
+  IF functions <> '{}' THEN PERFORM allwrite.settle_index_settings();
+  ELSE PERFORM allwrite.record_indexed_code(false); END IF;
   RETURN allwrite.settle_index_triggers(CASE WHEN NOT changes_code THEN relations END);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.check_index_settings(text, oid[]) FROM PUBLIC;

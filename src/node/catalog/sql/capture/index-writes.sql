@@ -161,6 +161,15 @@ BEGIN
       FROM pg_index i WHERE i.indexrelid = index AND coalesce(i.indexprs, i.indpred) IS NOT NULL), false);
 END $$;
 
+-- Returns whether a plain REINDEX must reach all nodes. Users run it after any change of what an expression depends on,
+-- such as a dictionary or an enum's labels.
+CREATE OR REPLACE FUNCTION allwrite.reindexes_everywhere(index oid) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT EXISTS (SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = index
+                    AND d.refclassid = ANY ('{pg_proc, pg_operator, pg_ts_config, pg_ts_dict}'::regclass[]))
+      OR allwrite.reads_context(index)
+$$;
+
 -- Returns the table's indexes for which reads_context() holds.
 CREATE OR REPLACE FUNCTION allwrite.context_indexes(relation oid) RETURNS SETOF oid
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -363,7 +372,7 @@ BEGIN
   FOR rebuilt IN
     SELECT i.indexrelid::regclass::text AS name, i.indrelid FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid
      WHERE i.indexrelid = ANY (indexes) AND c.relkind = 'i' AND c.relpersistence = 'p'
-       AND c.relname !~ '^allwrite_dropped_|_cc(new|old)\d*$' AND allwrite.reads_context(i.indexrelid)
+       AND c.relname !~ '^allwrite_dropped_|_cc(new|old)\d*$' AND allwrite.reindexes_everywhere(i.indexrelid)
   LOOP
     PERFORM allwrite.observe_index_build(rebuilt.indrelid);
     PERFORM allwrite.journal('REINDEX INDEX ' || rebuilt.name, 'allwrite',

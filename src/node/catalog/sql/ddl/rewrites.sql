@@ -121,7 +121,7 @@ BEGIN
     FROM (SELECT own, empty FROM pair UNION ALL SELECT empty, own FROM pair) AS p (one, other) JOIN pg_class other ON other.oid = p.other
    WHERE c.oid = p.one;
   DROP TABLE allwrite.old_rows;
-  EXECUTE format('REINDEX TABLE %s', target);
+  PERFORM allwrite.run_without_rows(ARRAY[target::oid], format('REINDEX TABLE %s', target), NULL);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.empty_table(text) FROM PUBLIC;
 
