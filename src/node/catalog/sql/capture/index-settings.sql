@@ -275,7 +275,7 @@ DECLARE
   changes_code boolean := object = ANY ('{FUNCTION, ROUTINE, AGGREGATE, OPERATOR, CAST, VIEW, RULE, POLICY}');
   has_expressions boolean;
 BEGIN
-  PERFORM allwrite.mark_outdated_indexes();
+  IF object NOT IN ('INDEX', 'TABLE') THEN PERFORM allwrite.mark_outdated_indexes(); END IF;
   IF object IN ('INDEX', 'TABLE', 'SCHEMA') THEN
     -- The searches take time for each table of the database, so skip them if these relations cannot matter.
     SELECT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = ANY (relations)
